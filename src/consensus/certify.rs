@@ -339,7 +339,9 @@ impl EndorsementCollector {
     }
 
     /// Processes an endorsement from a peer (rules CERT-2, CERT-3, CERT-7). It is counted if this replica has
-    /// derived the document, reported if its cycle ended without that document, and otherwise buffered.
+    /// derived the document, reported if its cycle ended without that document, and otherwise buffered. A
+    /// repeated endorsement is ignored, as is one for a cycle of which this replica no longer has a record
+    /// (rule CERT-6). A second digest from the same signer for one subject is reported as equivocation.
     ///
     /// # Errors
     /// Returns [`EndorsementError`] if the sender is not the signer, the subject's name is too long, or a
@@ -537,7 +539,8 @@ impl EndorsementCollector {
     }
 
     /// Stops tracking the oldest documents of this kind once they are certified or have expired, until only
-    /// [`MIN_COLLECTOR_CAPACITY`] remain. This frees memory after a control cycle with many documents.
+    /// [`MIN_COLLECTOR_CAPACITY`] remain. The first document that must still be kept ends the eviction. This
+    /// frees memory after a control cycle with many documents.
     fn evict_finished_documents(&mut self, kind: SubjectKind) {
         const MAX_CERTIFIED_AGE_CYCLES: u64 = 1;
         // A name has one document per cycle, so its limit on documents is also a limit on their age.
@@ -639,7 +642,8 @@ impl EndorsementCollector {
     }
 
     /// Verifies and stores a peer's signature on a locally derived document (rule CERT-2). Returns an event
-    /// only if the peer endorsed a different digest.
+    /// only the first time that the peer endorses a different digest. Does nothing if the document is not
+    /// collecting endorsements, and fails if the signature is invalid.
     fn count_endorsement(
         &mut self,
         endorsement: Endorsement,
@@ -676,7 +680,7 @@ impl EndorsementCollector {
         Ok(Vec::new())
     }
 
-    /// Creates the certificate once a quorum has signed (rule CERT-4).
+    /// Creates the certificate once a quorum has signed (rule CERT-4). Later calls return `None`.
     fn certify(&mut self, subject: &EndorsementSubject) -> Option<CertificationEvent> {
         let open = self.open.get_mut(subject)?;
         if open.certified || open.signatures.len() < self.committee.size().quorum() {

@@ -164,7 +164,8 @@ impl LocalCommittee {
     }
 
     /// Submits a command to replica `at`, and advances time until every honest replica has committed it.
-    /// Returns the block that contains the command and its certificate, as committed by that replica.
+    /// Returns the block that contains the command and its certificate, as committed by that replica. A
+    /// command that was committed before this call is found too.
     ///
     /// # Errors
     /// Returns [`NotCommitted`] if an honest replica has not committed the command within an hour of virtual

@@ -155,6 +155,8 @@ impl BatchTracker {
     /// Returns an outline of the proposal `message` to send to peer `to` instead, or `None` if the message
     /// must be sent in full (rule BATCH-2). An outline replaces runs of commands by references to the batches
     /// in which their submitters already broadcast them.
+    ///
+    /// A retransmission, a proposal without such a run, and any other kind of message are sent in full.
     pub fn outline_proposal(
         &mut self,
         now: Millis,
@@ -274,8 +276,9 @@ impl BatchTracker {
     }
 
     /// Delivers each peer's queued messages in order, as far as the batches that they refer to are stored. A
-    /// proposal that cannot wait any longer for a missing batch is dropped and requested in full (rules
-    /// BATCH-3 and BATCH-4).
+    /// proposal that lacks a batch waits until its deadline passes or the peer's queue is full. It is then
+    /// dropped and requested in full (rules BATCH-3 and BATCH-4). If its height is already committed, it is
+    /// only dropped.
     fn drain_queues(&mut self, deadlines: Deadlines) {
         for (from, PeerBatchState { waiting_messages, .. }) in &mut self.peers {
             while let Some((deadline, outline)) = waiting_messages.pop_front() {

@@ -64,8 +64,8 @@ impl ProposalOutline {
     }
 
     /// Rebuilds the full proposal, by inserting each run (a range of commands in a stored batch) between the
-    /// commands that were sent inline. Returns `None` if a run is out of order or out of bounds, or if the
-    /// block would be too large.
+    /// commands that were sent inline. Returns `None` if a run's batch is not stored, a run is out of order
+    /// or out of bounds, or the block would be too large.
     pub(super) fn reassemble(self, store: &BatchStore) -> Option<Message> {
         if self.runs.is_empty() {
             return Some(self.message);

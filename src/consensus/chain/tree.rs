@@ -168,7 +168,8 @@ impl BlockTree {
         self.recent.back().map(|committed| &committed.certificate)
     }
 
-    /// Commits `block`, which must be a child of the tip, and makes it the new tip.
+    /// Commits `block`, which must be a child of the tip, and makes it the new tip. Evicts the oldest
+    /// committed blocks from memory if they exceed its limits.
     pub(crate) fn commit(&mut self, block: Arc<Block>, certificate: QuorumCertificate) -> CommittedBlock {
         assert_eq!(block.parent(), self.committed_id, "a committed block's parent is the tip");
         assert_eq!(

@@ -169,7 +169,8 @@ impl CheckpointTracker {
         Some(Checkpoint { height, view: due.view, block: due.qc.block, state })
     }
 
-    /// Returns whether a vote is new and therefore worth verifying.
+    /// Returns whether a vote is worth verifying: its checkpoint can still become stable, it is not stored
+    /// yet, and it is recent enough to be kept.
     pub(crate) fn is_new_vote(&self, vote: &CheckpointVote) -> bool {
         let height = vote.checkpoint.height;
         if !self.can_become_stable(height) {
@@ -294,7 +295,8 @@ impl CheckpointTracker {
     }
 
     /// Compares the certified state with the local state, at the lowest checkpoint height for which both are
-    /// known. The checkpoint becomes stable if they match. Returns `None` if there is no such height.
+    /// known. The checkpoint becomes stable if they match. Returns `None` if there is no such height. The
+    /// certificate of an epoch's last checkpoint is skipped while it lacks required signers.
     pub(crate) fn compare_next_certificate(&mut self) -> Option<CheckpointOutcome> {
         let comparable = self.certified.iter().find_map(|(height, certificate)| {
             let own_checkpoint = self.due.get(height)?;
@@ -320,7 +322,8 @@ impl CheckpointTracker {
         Some(CheckpointOutcome::Stable(stable, must_reload))
     }
 
-    /// Makes this the newest stable checkpoint, and drops everything at or below its height.
+    /// Makes this the newest stable checkpoint, and drops the scheduled checkpoints, certificates and votes
+    /// at or below its height. Does nothing unless it is higher than the current one.
     pub(crate) fn set_stable(&mut self, stable: Verified<StableCheckpoint>) {
         let height = stable.get().height();
         if height <= self.stable_height() {

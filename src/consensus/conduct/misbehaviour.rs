@@ -176,7 +176,8 @@ impl EquivocationDetector {
 
     /// Records a signed statement, and returns evidence if its signer made a different one of the same kind
     /// in the same slot (a view, and in PBFT a height). `current` is this replica's slot. A statement whose
-    /// signature the caller has not `checked` is compared, but never stored.
+    /// signature the caller has not `checked` is compared, but never stored. There is no evidence for a slot
+    /// far from `current`, for an offence that was already reported, or beyond the limit on reports.
     pub(crate) fn record_statement(
         &mut self,
         current: Slot,

@@ -252,7 +252,8 @@ impl ConductObserver {
     }
 
     /// Ends the wait for this view's proposal, and counts the leader's turn as on time or late (rule
-    /// CONS-O3). A proposal that this replica was not waiting for is on time.
+    /// CONS-O3). A proposal that this replica was not waiting for is on time. A turn that already counts as
+    /// withheld is not counted again.
     pub(crate) fn record_proposal(
         &mut self,
         now: Millis,

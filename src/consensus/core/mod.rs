@@ -206,7 +206,8 @@ impl Core {
     /// Closes the epoch with `state` as the application's final state (rule CONS-E4).
     ///
     /// The result may be sent only after all outputs so far are durable. Returns `None` if the journal was
-    /// lost earlier, because the replica then has no record of what it signed.
+    /// lost earlier, because the replica then has no record of what it signed. Also returns `None` if it has
+    /// already signed a conflicting checkpoint.
     pub fn close(&mut self, state: SnapshotId) -> Option<ClosingStatement> {
         with!(&mut self.0, machine => machine.close(state))
     }

@@ -104,7 +104,8 @@ impl Agreement for Machine<HotStuff> {
     }
 
     /// Times out of the view if its timer has expired. If the replica has timed out already, resends that
-    /// timeout. Also rebroadcasts the oldest pending commands, in case the peers lack them.
+    /// timeout. Also rebroadcasts the oldest pending commands, in case the peers lack them, except at the
+    /// first timeout under a leader that is known to be unresponsive.
     fn handle_timer(&mut self, now: Millis) {
         if !self.protocol.pacemaker.timer_expired(now) {
             return;
@@ -216,7 +217,8 @@ impl Agreement for Machine<HotStuff> {
     }
 
     /// Applies a verified quorum certificate: raises the highest QC, advances the view, and commits any
-    /// blocks whose commit rule `qc` satisfies (rules HS-V2, HS-P1, HS-C1).
+    /// blocks whose commit rule `qc` satisfies (rules HS-V2, HS-P1, HS-C1). Does nothing unless `qc` is
+    /// higher than the highest QC so far.
     fn apply_qc(&mut self, qc: &Verified<QuorumCertificate>) {
         let is_new_highest = self.protocol.safety.raise_high_qc(qc);
         if !is_new_highest {

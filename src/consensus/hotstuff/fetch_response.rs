@@ -56,7 +56,8 @@ impl Machine<HotStuff> {
         Ok(())
     }
 
-    /// Returns the response's blocks above the committed height, each with its verified certificate.
+    /// Returns the response's blocks above the committed height, each with its verified certificate. Fails
+    /// unless they form a certified chain that extends a block which this replica has.
     fn verify_chain(&mut self, response: BlockResponse) -> Result<Vec<CertifiedBlock>, InputRejection> {
         let BlockResponse { mut blocks, tip } = response;
         if blocks.is_empty() || blocks.len() > MAX_FETCHED_BLOCKS {

@@ -127,7 +127,9 @@ impl Machine<HotStuff> {
         self.detect_lost_journal_in_qc(StatementKind::Vote, &tc.high_qc);
     }
 
-    /// Verifies and counts a vote for the current or the next view.
+    /// Verifies and counts a vote for the current or the next view. An older vote is only checked for
+    /// equivocation, and a later one is rejected. A vote of this replica that its journal lacks stops all
+    /// further signing.
     pub(super) fn handle_vote(
         &mut self,
         now: Millis,
@@ -258,8 +260,8 @@ impl Machine<HotStuff> {
         Ok(())
     }
 
-    /// Verifies a TC. Returns `None` if it is older than the previous view, because it then cannot advance
-    /// the view or justify a proposal.
+    /// Verifies a timeout certificate (TC). Returns `None`, without verifying it, if it is older than the
+    /// previous view, because it then cannot advance the view or justify a proposal.
     fn verify_tc(
         &mut self,
         tc: TimeoutCertificate,

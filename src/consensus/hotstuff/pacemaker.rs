@@ -337,8 +337,8 @@ impl Pacemaker {
         self.current_timeouts().count() >= self.size.weak_quorum()
     }
 
-    /// Returns the current view's TC once a quorum of timeouts has arrived. The QC in each timeout is already
-    /// verified.
+    /// Returns the current view's timeout certificate (TC) once a quorum of timeouts has arrived. The quorum
+    /// certificate (QC) in each timeout is already verified.
     pub(super) fn timeout_certificate(&self) -> Option<Verified<TimeoutCertificate>> {
         if self.current_timeouts().count() < self.size.quorum() {
             return None;

@@ -109,7 +109,8 @@ impl SafetyRecord {
     }
 
     /// Signs this replica's only vote in the view of a valid block, and raises the lock to `locked_view`
-    /// (rules HS-V1, HS-V2, HS-V4). `justify` is the certificate of the block's parent.
+    /// (rules HS-V1, HS-V2, HS-V4). `justify` is the certificate of the block's parent. Fails if this replica
+    /// has already voted or timed out in that view or a later one, or if the parent is older than the lock.
     pub(super) fn vote(
         &mut self,
         signer: &mut ConsensusSigner,

@@ -43,8 +43,9 @@ impl Machine<HotStuff> {
         })
     }
 
-    /// Proposes when this replica leads the view and there is something to agree on (rules HS-B3, HS-I1).
-    /// Returns whether it did.
+    /// Proposes when this replica leads the view and there is something to agree on (rules HS-B3, HS-I1). It
+    /// first needs a certificate of the previous view, and all ancestors of the new block. Returns whether it
+    /// proposed.
     pub(super) fn try_propose(&mut self) -> bool {
         let view = self.view();
         if !self.should_propose(view) {
@@ -94,9 +95,9 @@ impl Machine<HotStuff> {
         if is_piling_up { Payload::default() } else { self.select_payload_after(path) }
     }
 
-    /// Votes for the current view's proposal (the candidate), unless this replica has already voted or timed
-    /// out in the view, or its lock forbids the vote (rules HS-V1, HS-V2, HS-V3). Missing ancestors are
-    /// fetched first. Returns whether it voted.
+    /// Votes for the current view's proposal (the candidate), unless this replica has stopped signing, has
+    /// already voted or timed out in the view, or its lock forbids the vote (rules HS-V1, HS-V2, HS-V3).
+    /// Missing ancestors are fetched first. Returns whether it voted.
     pub(super) fn try_vote(&mut self) -> bool {
         if self.is_signing_disabled() {
             return false;
@@ -153,8 +154,8 @@ impl Machine<HotStuff> {
         self.tree.get(block.parent()).map_or(View::ZERO, |parent| parent.justify().view)
     }
 
-    /// Forms the current view's QC from votes, or its TC from timeouts, and enters the next view. Returns
-    /// whether it did.
+    /// Forms the current view's quorum certificate (QC) from votes, or its timeout certificate (TC) from
+    /// timeouts, and enters the next view. Returns whether it did.
     pub(super) fn try_certify(&mut self) -> bool {
         // View numbers saturate, so the certificate of the highest view would be formed again and again.
         let is_highest_possible_view = self.view().next() == self.view();
@@ -244,7 +245,8 @@ impl Machine<HotStuff> {
     }
 
     /// Commits the block for which `qc` completes a long enough chain of certified blocks, together with that
-    /// block's uncommitted ancestors.
+    /// block's uncommitted ancestors. Does nothing if `qc` completes no such chain, or if one of those blocks
+    /// is missing.
     pub(super) fn commit_with_qc(&mut self, qc: &QuorumCertificate) {
         let Some(justify) = self.qc_committed_by(qc) else { return };
         let Some(path) = self.tree.path_from_tip(justify.block) else { return };

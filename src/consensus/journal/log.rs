@@ -290,8 +290,9 @@ impl<D: Disk> Journal<D> {
         Ok(self.segment)
     }
 
-    /// Syncs the journal and removes all segments before `segment`, oldest first (JOURNAL-9). The last
-    /// segment that contains records is always kept. Removed entries can no longer be read.
+    /// Syncs the journal and removes all segments before `segment`, oldest first (JOURNAL-9). The newest
+    /// segment that contains records is always kept, with any after it. Removed entries can no longer be
+    /// read.
     ///
     /// # Errors
     /// Returns [`JournalError::Failed`] as [`Self::sync`] does. Returns [`JournalError::NotRemoved`] if a

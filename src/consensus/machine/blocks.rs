@@ -50,7 +50,7 @@ where
     }
 
     /// Serves a block request from memory, or asks the driver to serve it from the journal if the blocks are
-    /// older.
+    /// older. Sends nothing if the peer is over its rate limit, or if this replica has none of the blocks.
     pub(super) fn answer_block_request(&mut self, now: Millis, to: ReplicaIndex, request: BlockRequest) {
         if !self.rate_limiter.allows_response(now, to, ResponseKind::Blocks) {
             return;

@@ -77,6 +77,9 @@ where
 
     /// Signs and broadcasts a checkpoint vote for the state that the application reported (rule CONS-K1).
     /// `installed` is the height of the last snapshot that the application had loaded.
+    ///
+    /// Ignores a state that is stale, already recorded or not due. A replica that has stopped signing only
+    /// compares the state with its peers'.
     pub(super) fn handle_state(&mut self, height: Height, state: SnapshotId, installed: Height) {
         let Some(checkpoint) = self.checkpoints.record_state(height, state, installed) else { return };
         if !self.is_signing_disabled()
@@ -110,7 +113,8 @@ where
     }
 
     /// Verifies and counts a checkpoint vote, and sends the stable checkpoint to a voter that lacks it. Fails
-    /// if the signature is invalid, or if the voter has signed a different checkpoint for that height.
+    /// if the signature is invalid, or if the voter has signed a different checkpoint for that height. A vote
+    /// of this replica that its journal lacks is not counted, and stops all further signing.
     pub(super) fn handle_checkpoint_vote(
         &mut self,
         now: Millis,
@@ -293,7 +297,8 @@ where
     }
 
     /// Compares certified checkpoints with the local state, and outputs each one as stable or diverged (rule
-    /// CONS-K2).
+    /// CONS-K2). After a divergence, it also starts to download the certified state, unless a download is
+    /// running.
     fn resolve_checkpoints(&mut self) {
         let previous_stable = self.checkpoints.stable_checkpoint().map(|stable| stable.get().height());
         while let Some(outcome) = self.checkpoints.compare_next_certificate() {

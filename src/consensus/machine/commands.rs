@@ -64,7 +64,8 @@ where
         }
     }
 
-    /// Queues the commands that a peer forwarded, and replies with those that are already committed.
+    /// Queues the commands that a peer forwarded, and replies with those that are already committed. Fails if
+    /// the peer's quota ran out. The commands that fitted stay queued.
     pub(super) fn handle_commands(
         &mut self,
         now: Millis,

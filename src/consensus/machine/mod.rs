@@ -292,7 +292,8 @@ where
     Self: Agreement,
 {
     /// Handles one input, takes every protocol step that it makes possible, and sends the requests that are
-    /// due.
+    /// due. `Queue` and `QueueAll` are the exceptions: they only queue commands, so that many can share one
+    /// block.
     pub(crate) fn handle(&mut self, now: Millis, input: Input) -> Result<(), InputRejection> {
         self.equivocation_detector.reset_report_limit_if_due(now);
         let voted_before = VOTE_KINDS.map(|kind| self.signer.last_signed_slot(kind));
@@ -425,7 +426,7 @@ where
     }
 
     /// Resends what a peer may have missed: this replica's messages for the current view, its checkpoints and
-    /// its pending commands.
+    /// its oldest pending commands.
     fn redeliver_to(&mut self, to: ReplicaIndex) {
         let mut messages = self.own_statements();
         messages.extend(

@@ -67,8 +67,8 @@ impl BlockSizeLimit {
         equal_split / 2
     }
 
-    /// Halves the block size limit. Call it when a view ends without a certificate despite the maximum
-    /// timeout.
+    /// Halves the block size limit, down to its minimum. Call it when a view ends without a certificate
+    /// despite the maximum timeout.
     pub(crate) fn record_view_failure(&mut self) {
         // The first of several failures starts a cooldown for the size that failed. Small blocks are exempt,
         // because views also fail for other reasons.

@@ -401,7 +401,8 @@ impl Mempool {
     }
 
     /// Selects up to `capacity` bytes of commands for the next block. Submitters take turns, oldest command
-    /// first. Skips commands that are in the `earlier` blocks or are larger than `capacity`.
+    /// first. Skips commands that are in `earlier`, the payloads of the uncommitted ancestors, and those that
+    /// are larger than `capacity`.
     pub(crate) fn next_payload(&mut self, earlier: &[&Payload], capacity: usize) -> Payload {
         let first_submitter = advance_round_robin(&mut self.turn);
         let already_proposed = self.sorted_arrival_numbers_in(earlier);
@@ -438,7 +439,7 @@ impl Mempool {
     }
 
     /// Returns the oldest pending commands of one submitter, or of all submitters in turn, to gossip to a
-    /// peer that may lack them.
+    /// peer that may lack them. It returns only as many as fit into one message.
     pub(crate) fn oldest_commands_to_gossip(&mut self, submitter: Option<ReplicaIndex>) -> Vec<Command> {
         let first_submitter = advance_round_robin(&mut self.gossip_turn);
         let mut bytes = 0;

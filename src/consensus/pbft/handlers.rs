@@ -53,7 +53,8 @@ impl Machine<Pbft> {
         }
     }
 
-    /// Validates and stores the primary's proposal for a slot (rule PBFT-N2).
+    /// Validates and stores the primary's proposal for a slot (rule PBFT-N2). A proposal for a past view or a
+    /// committed height is ignored. One for a decided height is used only if it carries the decided block.
     fn handle_pre_prepare(
         &mut self,
         now: Millis,
@@ -128,8 +129,9 @@ impl Machine<Pbft> {
         self.protocol.decided.get(&block.height()).is_some_and(|decided| decided.get().block == block.id())
     }
 
-    /// Counts a prepare or commit vote if it is for an uncommitted height in the current view. Replies to the
-    /// sender if the two replicas disagree about the view.
+    /// Counts a prepare or commit vote if it is for an uncommitted height in the current view. Ignores a vote
+    /// for an earlier view or a committed height, and rejects one for a later view or a height far ahead.
+    /// Replies if the sender is in a later view, or has missed a view change that this replica has joined.
     fn handle_vote(
         &mut self,
         now: Millis,
@@ -161,6 +163,7 @@ impl Machine<Pbft> {
     }
 
     /// Verifies a vote, checks it for equivocation, and counts it. A vote that is already counted is skipped.
+    /// A vote of this replica that its journal lacks is not counted, and stops all further signing.
     fn verify_and_count_vote(&mut self, kind: StatementKind, vote: Vote) -> Result<(), InputRejection> {
         let is_prepare = kind == StatementKind::Prepare;
         let votes = if is_prepare { &self.protocol.prepares } else { &self.protocol.commits };
@@ -210,6 +213,7 @@ impl Machine<Pbft> {
     }
 
     /// Stores a missing block that a quorum has decided, or that a new view may have to propose again.
+    /// Rejects any other block as unsolicited.
     fn handle_block(&mut self, from: ReplicaIndex, block: &Arc<Block>) -> Result<(), InputRejection> {
         let is_decided = self.is_decided(block);
         if !is_decided && !self.is_prepared_in_view_change(block) {

@@ -78,7 +78,8 @@ impl Machine<Pbft> {
     }
 
     /// Builds a block on top of `parent_height`. Returns `None` if the pipeline is full, or if every pending
-    /// command is already in an earlier block.
+    /// command is already in an earlier block or too large. With no block in flight, commands that are too
+    /// large give an empty block instead.
     fn next_block(&mut self, parent_height: Height) -> Option<Arc<Block>> {
         let in_flight: Vec<_> = self.protocol.proposals.values().cloned().collect();
         let proposed_commands: usize = in_flight.iter().map(|block| block.payload().commands().len()).sum();
@@ -115,7 +116,8 @@ impl Machine<Pbft> {
     }
 
     /// Returns the lowest proposed block that still lacks this replica's vote of `kind` in this view. Returns
-    /// `None` if that block does not extend the block at the height below.
+    /// `None` if there is none, if this replica may not vote, or if that block does not extend the block at
+    /// the height below.
     fn next_block_to_vote_for(&self, kind: StatementKind) -> Option<Arc<Block>> {
         if !self.may_vote() {
             return None;

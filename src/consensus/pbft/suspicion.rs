@@ -45,6 +45,9 @@ impl Machine<Pbft> {
     /// Records a peer's suspicion, which is a non-binding request for a later view (rule PBFT-V7). This
     /// replica joins in once f + 1 peers, and so an honest one, have sent it. A quorum starts the view
     /// change.
+    ///
+    /// A suspicion for a view that this replica has already requested or entered only gets a reply that helps
+    /// its sender catch up.
     pub(super) fn handle_suspicion(
         &mut self,
         now: Millis,

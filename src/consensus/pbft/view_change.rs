@@ -134,7 +134,8 @@ impl Machine<Pbft> {
         messages
     }
 
-    /// Signs, persists and broadcasts a view change for `view` (rule PBFT-V2).
+    /// Signs, persists and broadcasts a view change for `view` (rule PBFT-V2). Does nothing if that view has
+    /// started, or if this replica has already requested it or may not sign.
     pub(super) fn request_view(&mut self, view: View) {
         if !self.may_request_view(view) {
             return;
@@ -170,7 +171,8 @@ impl Machine<Pbft> {
     }
 
     /// Verifies and stores a replica's request for a later view, and applies the certificates in it (rule
-    /// PBFT-V2).
+    /// PBFT-V2). Ignores a request for a view that has started, or one that is not newer than its sender's
+    /// last.
     pub(super) fn handle_view_change(
         &mut self,
         from: ReplicaIndex,
@@ -270,7 +272,8 @@ impl Machine<Pbft> {
     }
 
     /// Verifies the primary's message that starts a later view, persists it, and enters that view (rule
-    /// PBFT-V4).
+    /// PBFT-V4). Ignores a message for the current or an earlier view. One that this replica signed itself
+    /// shows that its journal was lost, and stops all further signing.
     pub(super) fn handle_new_view(&mut self, new_view: NewView) -> Result<(), InputRejection> {
         let view = new_view.view;
         if view <= self.protocol.view {

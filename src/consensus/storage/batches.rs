@@ -133,8 +133,8 @@ impl BatchWriter {
         !self.queued.is_empty()
     }
 
-    /// Writes the queued batches to the journal, and drops those that are duplicates or do not fit in the
-    /// segment.
+    /// Writes the queued batches to the journal. Drops those that are duplicates, do not fit in the segment,
+    /// or exceed the quota for commands that no block refers to.
     pub(super) fn write_queued<D: Disk>(&mut self, journal: &mut Journal<D>) -> Result<(), JournalError> {
         self.reset_if_new_segment(journal);
         for (first_digest, commands) in std::mem::take(&mut self.queued) {
@@ -155,7 +155,8 @@ impl BatchWriter {
     }
 
     /// Appends the block as an outline, which refers to batches in the journal instead of repeating their
-    /// commands (EARLY-2). Returns `None` if the caller must store the block whole.
+    /// commands (EARLY-2). Returns `None` if the caller must store the block whole: no batch has its
+    /// commands, the batches are much larger than the block, or the outline does not fit in their segment.
     pub(super) fn append_outline<D: Disk>(
         &mut self,
         journal: &mut Journal<D>,
@@ -190,7 +191,8 @@ impl BatchWriter {
         }
     }
 
-    /// Removes a block's commands from the batches that are not written yet. The block itself stores them.
+    /// Removes a block's commands from the start of each batch that is not written yet. The block itself
+    /// stores them.
     fn unqueue(&mut self, commands: &[Command]) {
         for (at, command) in commands.iter().enumerate() {
             // A queued batch is keyed by its first command, so what remains of it gets a new key.

@@ -536,7 +536,7 @@ impl<D: Disk> ConsensusHistory<D> {
 
     /// Answers a chunk request with as many snapshot chunks as fit into one response, or with a newer
     /// checkpoint if the requested one was pruned. A snapshot is retained while peers download it, up to a
-    /// limit.
+    /// limit. A request that starts beyond the last chunk gets no answer.
     ///
     /// # Errors
     /// Returns [`ArchiveError`] on a local disk fault. The requesting peer is not at fault.

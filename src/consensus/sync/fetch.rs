@@ -71,7 +71,8 @@ struct OutstandingBlockRequests {
 }
 
 /// Returns the next of `peers` after `last_asked`, in round-robin order, that is not in backoff. Each peer
-/// that is passed over uses up one of its turns to skip. Returns `None` only if there are no peers.
+/// that is passed over uses up one of its turns to skip. If all are in backoff, their backoffs end and the
+/// next one is returned. Returns `None` only if there are no peers.
 fn choose_next_peer(
     peers: Vec<ReplicaIndex>,
     last_asked: Option<ReplicaIndex>,
@@ -211,7 +212,7 @@ impl BlockFetcher {
 
     /// Records a response that contained only blocks that this replica already has. `last_height` is the
     /// height of the response's last block. If no earlier response reached that height, the next request asks
-    /// for the blocks above it.
+    /// for the blocks above it. Otherwise the request counts as failed, if it is the latest one.
     pub(crate) fn record_no_new_blocks(&mut self, from: ReplicaIndex, last_height: Option<Height>) {
         let Some(active) = self.active.as_mut() else { return };
         let reaches_further =

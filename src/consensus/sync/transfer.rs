@@ -95,8 +95,9 @@ impl StateTransfer {
         }
     }
 
-    /// Cancels the transfer if the replica has already passed its checkpoint by other means. `committed` is
-    /// the height of its newest committed block, and `stable` that of its newest stable checkpoint.
+    /// Cancels the transfer if the replica has already reached the checkpoint that is being downloaded, for
+    /// example by fetching blocks. `committed` is the height of its newest committed block, and `stable` that
+    /// of its newest stable checkpoint.
     pub(crate) fn cancel_if_obsolete(&mut self, committed: Height, stable: Height) {
         let is_obsolete = self.download.as_ref().is_some_and(|download| {
             let height = download.checkpoint.get().height();
@@ -152,7 +153,7 @@ impl StateTransfer {
     }
 
     /// Verifies and stores the snapshot chunks in a peer's response. If any of them was missing, the next
-    /// request becomes due immediately.
+    /// request becomes due immediately. Stops at the first invalid chunk, and keeps the valid ones before it.
     pub(crate) fn receive_chunks(
         &mut self,
         from: ReplicaIndex,
@@ -220,7 +221,8 @@ impl StateTransfer {
         }
     }
 
-    /// Returns the snapshot and ends the transfer, once all chunks have been received.
+    /// Returns the snapshot and ends the transfer, once all chunks have been received. If they do not add up
+    /// to the certified snapshot, the transfer ends without one.
     pub(crate) fn take_completed_snapshot(&mut self) -> Option<(Verified<StableCheckpoint>, StateSnapshot)> {
         let download = self.download.as_ref()?;
         let chunks: Vec<_> = download.chunks.iter().flatten().cloned().collect();

@@ -10,6 +10,9 @@ use quorate_disk::Disk;
 impl<D: Disk> ConsensusTask<D> {
     /// Writes a stable checkpoint to the journal with the consensus state in `restated`, and notifies the
     /// application. If `reload` is set, the application diverged earlier and is reset to this checkpoint.
+    ///
+    /// A checkpoint that cannot be written or reloaded is only logged, because the next one can replace it.
+    /// Only a failure of the journal itself is an error.
     pub(super) fn handle_stable_checkpoint(
         &mut self,
         checkpoint: StableCheckpoint,
@@ -66,7 +69,7 @@ impl<D: Disk> ConsensusTask<D> {
     }
 
     /// Resets the application to a checkpoint, then redelivers the blocks above it that this replica has
-    /// already committed.
+    /// already committed. If those blocks cannot be read, the error is only logged.
     fn reset_application_to(&mut self, checkpoint: StableCheckpoint, snapshot: StateSnapshot) {
         let later_blocks = self.history.read_all_blocks_above(checkpoint.height());
         self.pending_outputs.push(PendingOutput::Event(ConsensusEvent::Installed { checkpoint, snapshot }));

@@ -20,8 +20,8 @@ use quorate_disk::Disk;
 use quorate_types::ReplicaIndex;
 
 impl<D: Disk> ConsensusTask<D> {
-    /// Executes the core's outputs: syncs the journal if required, then releases all pending outputs in
-    /// order.
+    /// Executes the core's outputs: syncs the journal if a pending output must wait for a record, and then
+    /// releases all pending outputs in order. Finally writes the queued batches of commands to the journal.
     pub(super) fn flush_outputs(&mut self) -> Result<(), JournalError> {
         self.collect_outputs()?;
         // The sync can wait until there is an output to release, so that more records share it.
@@ -118,7 +118,8 @@ impl<D: Disk> ConsensusTask<D> {
     }
 
     /// Queues a message for one peer, or for all if `to` is `None`. A broadcast proposal is sent as an
-    /// outline, with references instead of commands, to each peer that should have those batches.
+    /// outline, with references instead of commands, to each peer that should have those batches. A fault
+    /// drill may drop the message instead.
     fn send(&mut self, to: Option<ReplicaIndex>, message: Message) {
         if self.faults.should_drop_message(&message) {
             return;

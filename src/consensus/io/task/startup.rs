@@ -77,7 +77,8 @@ pub fn open(
 }
 
 /// Serves read requests for the journal of a finished epoch until all request senders are dropped. The
-/// journal is opened on the first request. This function blocks the thread.
+/// journal is opened on the first request. This function blocks the thread. It returns early, with a warning,
+/// if the journal cannot be opened.
 pub fn serve_past_epoch_reads(
     config: &Config,
     directory: &Path,
@@ -163,7 +164,8 @@ impl OpenedConsensus {
     }
 
     /// Closes the epoch with `state` as the application's final state, and syncs the journal (rule CONS-E4).
-    /// Returns `None` if the journal was lost earlier.
+    /// Returns `None` if the journal was lost earlier, or if this replica has already signed a conflicting
+    /// checkpoint.
     pub fn close(mut self, state: SnapshotId) -> Result<Option<ClosingStatement>, JournalError> {
         let closing = self.core.close(state);
         // No task is running, so only the journal records among the outputs are executed.

@@ -251,7 +251,8 @@ impl InboundConnection {
 }
 
 /// Reads the remote side's hello, and replies with this replica's. The reply is sent even if the hello is
-/// invalid or differs, so that the remote side can see what differs. `member` is its index in the committee.
+/// invalid or differs, so that the remote side can see what differs. `member` is the remote side's index in
+/// the committee, or `None` for a member of an earlier epoch.
 async fn exchange_hellos(
     shared: &SharedLinkState,
     member: Option<ReplicaIndex>,

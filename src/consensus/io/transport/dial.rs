@@ -194,7 +194,8 @@ impl OutboundConnection {
         }
     }
 
-    /// Handles a pong, and updates the peer's round-trip time and clock offset.
+    /// Handles the pong for the outstanding ping, and updates the peer's round-trip time and clock offset.
+    /// Fails on any other frame.
     fn handle_pong(&mut self, peer: &PeerLinkState, frame: &LinkFrame) -> Result<(), LinkError> {
         let ping = self.ping.take();
         // The only frame that a peer may send on this connection is the response to the outstanding ping.

@@ -154,7 +154,8 @@ impl Drop for LinkInbox {
 }
 
 impl InboxSender {
-    /// Queues a frame from a peer, waiting until that peer's queue has capacity.
+    /// Queues a frame from a peer, waiting until that peer's queue has capacity. Fails if the inbox's reader
+    /// has been dropped.
     pub(super) async fn push(&self, from: ReplicaIndex, frame: Bytes) -> Result<(), InboxClosedError> {
         let decode_batch = self.lock().decode_batch;
         // If the frame is a batch of commands, it is decoded here and not in the consensus task.
@@ -197,7 +198,8 @@ impl InboxSender {
 }
 
 impl InboxState {
-    /// Dequeues a frame from the next peer in round-robin order. Skips peers that are in a cooldown.
+    /// Dequeues a frame from the next peer in round-robin order. Skips peers that are paused for sending
+    /// invalid frames.
     fn pop_next_frame(&mut self) -> Option<InboundFrame> {
         let indices = (self.next_peer..self.peers.len()).chain(0..self.next_peer);
         for index in indices {

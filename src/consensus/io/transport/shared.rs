@@ -111,7 +111,8 @@ impl PeerLinkState {
         lock(&self.status).dropped_frames += outbox.frame_count() as u64;
     }
 
-    /// Records that a process connected with the peer's key, and returns the previous one (TRANSPORT-3).
+    /// Records that a process connected with the peer's key, and returns the previous one (TRANSPORT-3). A
+    /// probe, which only queries this replica and opens no link, is not recorded.
     pub(super) fn record_process(&self, process: ProcessId) -> Option<ProcessId> {
         let mut processes = lock(&self.seen_processes);
         let previous = processes.back().copied();
@@ -168,7 +169,8 @@ impl PeerLinkState {
         tracing::info!(target: LOG_TARGET, peer = %peer_index, "link: connected");
     }
 
-    /// Records why a connection ended. A repeated error is logged once, not on every retry.
+    /// Records why a connection ended. A repeated error is logged once, not on every retry, and different
+    /// ones at most once per `LOG_INTERVAL`.
     pub(super) fn record_error(&self, error: &LinkError) {
         let text = error.to_string();
         let peer_index = {
