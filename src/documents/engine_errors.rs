@@ -76,8 +76,8 @@ impl EngineErrorReport {
         Envelope::new(ENGINE_ERRORS_TYPE, body, vec![(key.public().id(), signature)])
     }
 
-    /// Verifies a report's JSON envelope, and drops the errors of targets to which the signer is not bound.
-    /// `agents` returns the keys that are bound to a target.
+    /// Verifies a report's JSON envelope, which exactly one agent must have signed, and drops the errors of
+    /// targets to which the signer is not bound. `agents` returns the keys that are bound to a target.
     pub fn verify<'a, K: Iterator<Item = &'a PublicKey>>(
         envelope: &[u8],
         agents: impl Fn(&TargetId) -> Option<K>,

@@ -331,7 +331,8 @@ fn check_targets(targets: &[Target], rules: Rules) -> Result<(), GenesisError> {
 }
 
 /// Checks that target names are unique. Under rules 1 they must also be sorted; from rules 2 on, added
-/// targets are appended.
+/// targets are appended. The error names the first two neighbours that are not in strict order, which need
+/// not be the duplicates.
 fn check_target_order(targets: &[Target], rules: Rules) -> Result<(), GenesisError> {
     let Some([earlier, later]) = targets.windows(2).find(|pair| pair[0].id >= pair[1].id) else {
         return Ok(()); // Strictly sorted names are also unique.

@@ -363,7 +363,7 @@ impl Governance {
     }
 
     /// Checks that every calendar that a policy names exists, and that every policy with a schedule has an
-    /// action.
+    /// action and does not operate a goal's brake.
     fn check_schedules(&self, policies: &[Policy]) -> Result<(), GovernanceError> {
         let scheduled = self.schedules.iter().map(|(policy, schedule)| (policy, schedule.calendar.clone()));
         let conditions =

@@ -331,7 +331,8 @@ fn fits_in_header(sources: &BTreeSet<SourceId>) -> bool {
 }
 
 impl MissedSamples {
-    /// Returns the most compact representation of `sources` that fits into a report header.
+    /// Returns the most precise form of `sources` that fits into a report header. A list that is too long is
+    /// widened to any source.
     #[must_use]
     pub fn from_sources(mut sources: MissedSources) -> Self {
         if sources == MissedSources::default() {

@@ -108,7 +108,8 @@ impl Pattern {
     }
 
     /// Returns the target for an object that the engine lists. `name` has the parts of its name, such as a
-    /// namespace and a workload, and `state` is the state in which it was first found.
+    /// namespace and a workload, and `state` is the state in which it was first found. Fails if that state
+    /// does not suit the pattern or its limits, or if the name is invalid or reserved.
     pub fn member(&self, name: &[String], state: DesiredState) -> Result<Target, MemberError> {
         let kind = match (&self.pool, state) {
             // The state must suit the pattern: a size for pools, and running or paused for switches.
@@ -213,7 +214,8 @@ impl Pattern {
         is_prefix_and_star && has_kind_segment && self.name().len() <= MAX_NAME_BYTES
     }
 
-    /// Checks that this pattern may replace one with the same name.
+    /// Checks that this pattern may replace `known`, the current one with the same name. Its owner, kind of
+    /// object and first agent key must stay the same.
     pub fn check_replaces(&self, known: &Self) -> Result<(), &'static str> {
         if self.owner != known.owner || self.objects != known.objects {
             Err("its owner and engine cannot change; remove the pattern first, and then add it again")

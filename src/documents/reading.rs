@@ -43,7 +43,7 @@ impl IndicatorReading {
 
     /// Checks whether, at event time `at`, the series has had no samples for `milli_intervals` thousandths of
     /// its usual sampling interval (rules ANA-A1 to ANA-A3). If so, returns when the samples stopped, and the
-    /// longest allowed gap in microseconds.
+    /// longest allowed gap in microseconds. Returns `None` while that interval has not been learned.
     #[must_use]
     pub fn detect_absence(&self, at: UnixMillis, milli_intervals: u32) -> Option<(UnixMillis, u128)> {
         match *self {
@@ -63,6 +63,7 @@ impl IndicatorReading {
 impl Genesis {
     /// Selects one policy's metric values from `readings`, which holds those of all policies. The value of
     /// the policy's main query comes first, followed by those of the other queries that its condition reads.
+    /// `policy` is its index in the genesis. A value that `readings` lacks is `Unknown`.
     #[must_use]
     pub fn readings_for_policy(&self, policy: usize, readings: &[IndicatorReading]) -> Vec<IndicatorReading> {
         let additional_count = |policy: &Policy| policy.condition.additional_indicators().len();

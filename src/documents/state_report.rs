@@ -74,7 +74,9 @@ pub struct VerifiedStateReport {
 }
 
 impl VerifiedStateReport {
-    /// Verifies a state report's JSON envelope. `agents` returns the keys that are bound to a target.
+    /// Verifies a state report's JSON envelope. `agents` returns the keys that are bound to a target. The
+    /// signer need be bound to only one of the report's targets, so the caller must check it for each target
+    /// that it uses.
     pub fn verify<'a, K: Iterator<Item = &'a PublicKey>>(
         envelope: &[u8],
         agents: impl Fn(&TargetId) -> Option<K>,

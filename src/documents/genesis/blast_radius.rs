@@ -113,7 +113,8 @@ impl ChangingTargets {
     }
 
     /// Checks whether a plan by `policy` for the target at index `position` would exceed a `changing_at_once`
-    /// limit. If so, returns the number of other changing targets and the limit.
+    /// limit. A pattern's `max_changing` counts as such a limit too. Returns the number of other changing
+    /// targets and the lowest limit that they have reached, or `None` if the plan fits.
     #[must_use]
     pub fn exceeded_concurrency_limit(
         &self,

@@ -177,7 +177,8 @@ impl Genesis {
         self.check_reserved_space(largest)
     }
 
-    /// Checks a valid pattern against the templates and the patterns before it.
+    /// Checks a valid pattern against the `earlier` patterns in the list, its current number of members, and
+    /// the templates that cover it.
     fn check_pattern(&self, pattern: &Pattern, earlier: &[Pattern]) -> Result<(), GenesisError> {
         if earlier.last().is_some_and(|previous| previous.name() >= pattern.name()) {
             return Err(refuse(pattern, "it appears twice, or the list is not sorted".to_owned()));
@@ -207,8 +208,8 @@ impl Genesis {
         Ok(())
     }
 
-    /// Checks that the instances and the series fit their limits when every pattern is full (FOLD-M2). The error names
-    /// `blamed`.
+    /// Checks that the instances and the series fit their limits when every pattern is full (FOLD-M2). All
+    /// patterns share that space, so the caller chooses the one that the error names, `blamed`.
     fn check_reserved_space(&self, blamed: &Pattern) -> Result<(), GenesisError> {
         let mut space = self.space_without_members();
         let names = self.template_names();

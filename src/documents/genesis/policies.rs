@@ -25,7 +25,8 @@ pub use conditions::{check_capacity, check_detection, check_event_count_period};
 pub use references::{MAX_WITNESSES, check_witness, referenced_policy};
 
 impl Genesis {
-    /// Validates all policies, including the per-target policies that `for_each` generates.
+    /// Validates all policies, including the per-target policies that `for_each` generates. Also validates
+    /// the governance settings and the patterns, which are checked against the policies.
     pub fn check_policies(&self) -> Result<(), GenesisError> {
         let policies = &self.declared_policies();
         let bytes = borsh::object_length(policies).unwrap_or(usize::MAX);
@@ -120,6 +121,7 @@ fn instance_error<'a>(
         ));
     }
     let action = instance.action.as_ref()?;
+    // An unknown target is reported when the template itself is validated.
     let kind = &find_target(&action.target)?.kind;
     if let Err(why) = check_action(action, kind) {
         return Some(why.to_owned());

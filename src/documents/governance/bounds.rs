@@ -44,7 +44,8 @@ impl Policy {
 }
 
 impl Genesis {
-    /// Returns the bounds on a target at `now`. A policy that cannot act by itself now sets none. `manual_min` is the
+    /// Returns the highest `min` and the lowest `max` that calendars put on a target at `now`. A policy sets
+    /// no bound while it is in shadow mode, needs approvals or is outside its schedule. `manual_min` is the
     /// `min` that follows from a person's change (PLAN-47).
     #[doc(hidden)]
     #[must_use]

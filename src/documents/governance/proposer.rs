@@ -69,7 +69,8 @@ pub enum ChangeKind {
 }
 
 impl ChangeKind {
-    /// Returns the kind of a change between two states, or `None` if it cannot be proposed.
+    /// Returns the kind of a change between two states, or `None` for a retry or a notification, which cannot
+    /// be proposed. An unchanged amount counts as a decrease.
     #[must_use]
     pub fn between(from: DesiredState, to: DesiredState) -> Option<Self> {
         match to {

@@ -188,8 +188,8 @@ impl Buckets {
         if exponential.is_empty() { explicit } else { exponential.merge(&explicit) }
     }
 
-    /// Returns a histogram of only the explicit buckets, with each count moved into the exponential bucket that
-    /// contains its bound.
+    /// Returns a histogram of only the explicit buckets, with each count moved into the exponential bucket
+    /// that contains its bound. The count of a bucket without any finite bound is dropped.
     fn explicit_buckets_as_exponential(&self) -> Self {
         let mut converted = Self { scale: APPROXIMATION_SCALE, ..Self::default() };
         for ((lower, upper), count) in &self.ranges.0 {
@@ -286,8 +286,8 @@ impl Buckets {
         }
     }
 
-    /// Merges adjacent exponential buckets until at most `most` of them are non-empty. Buckets with explicit
-    /// bounds are merged only if there are more than [`MAX_BUCKETS`] of them.
+    /// Merges adjacent exponential buckets until at most `most` of them are non-empty, or the scale is the
+    /// coarsest. Buckets with explicit bounds are merged only if there are more than [`MAX_BUCKETS`] of them.
     #[must_use]
     pub fn limit_buckets(mut self, most: usize) -> Self {
         while self.exponential_bucket_count() > most && self.scale > *VALID_SCALES.start() {

@@ -35,7 +35,8 @@ impl IncompleteSeries {
             ))
     }
 
-    /// Returns whether a source that the selector may match is incomplete, entirely or for the selector's metric.
+    /// Returns whether this list marks a source that the selector may match as incomplete, entirely or for
+    /// the selector's metric.
     fn covers_source_or_metric(&self, selector: &Selector) -> bool {
         let sources_lacking_metric = self.metrics.get(&selector.name);
         let Some(source) = &selector.source else {

@@ -84,7 +84,8 @@ impl ExplicitBuckets {
         Self::from_unsorted([&self.0[..], &other.0[..]].concat())
     }
 
-    /// Returns the values added since `earlier`, or `None` if the bounds have changed or a bucket has shrunk.
+    /// Returns the values added since `earlier`, or `None` if one of its ranges is missing here or has a
+    /// lower count.
     pub(super) fn increase_since(&self, earlier: &Self) -> Option<Self> {
         let mut risen = self.0.clone();
         for (range, before) in &earlier.0 {
@@ -96,7 +97,7 @@ impl ExplicitBuckets {
         Some(Self(risen))
     }
 
-    /// Merges adjacent ranges until at most `most` are left.
+    /// Merges adjacent ranges until at most `most` are left. One range is allowed even if `most` is 0.
     pub(super) fn limit_ranges(mut self, most: usize) -> Self {
         let join = |pair: &[(BucketRange, u64)]| {
             // With an odd number of ranges, the last one has no partner and stays as it is.

@@ -103,7 +103,8 @@ pub fn object_target_id(base: &str, name: &[String]) -> TargetId {
 }
 
 /// Converts a name as its engine spells it, such as `airflow/dag/my dag`, to the valid ID of its target. In
-/// `POLICY@TARGET`, the target part is converted. Any other text is returned as it is.
+/// `POLICY@TARGET`, the target part is converted. A valid ID, a pattern with `*` and any other text are
+/// returned as they are.
 #[doc(hidden)]
 #[must_use]
 pub fn resolve_target_name(text: &str) -> String {

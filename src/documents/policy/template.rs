@@ -100,7 +100,7 @@ pub fn notification_name(policy: &str) -> Option<ShortName> {
 
 /// Returns the value of the placeholder `{target.KEY}`: the target's label `key` if it has one, and otherwise
 /// the matching segment of the target's name. For example, `dag` and `dag_id` resolve to `etl` for
-/// `airflow/dag/etl`.
+/// `airflow/dag/etl`. The key `id` gives the whole name, and `name` its last segment.
 fn resolve_placeholder<'a>(key: &str, id: &'a TargetId, labels: &'a TargetLabels) -> Option<&'a str> {
     if let Some(label) = labels.get(key) {
         return Some(label);
@@ -215,7 +215,8 @@ impl Policy {
         Ok(instance)
     }
 
-    /// Returns every indicator that the policy reads, starting with its main one.
+    /// Returns every indicator (metric query) that the policy reads, starting with its main one. A
+    /// conservation check's outflow and stock are plain selectors, and are not included.
     fn indicators_mut(&mut self) -> Vec<&mut Indicator> {
         let mut indicators = vec![&mut self.indicator];
         match &mut self.condition {

@@ -69,8 +69,8 @@ impl Operators {
         self.owners_needed
     }
 
-    /// Checks that the plans of each policy can get the approvals that they need, that is, that enough
-    /// different owners have an operator.
+    /// Checks that the plans of each policy can get the approvals that they need. Enough different owners
+    /// must have an operator who may approve them, including the target's owner if the policy requires that.
     ///
     /// # Errors
     /// Returns [`GenesisMismatch::TooFewOperators`] for the first policy whose plans could never be approved.

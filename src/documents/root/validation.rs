@@ -78,7 +78,8 @@ impl Root {
     }
 
     /// Returns the replicas' keys and the operators. First checks that no key is used for more than one role
-    /// (replica, owner or operator), and that every replica and operator belongs to an owner.
+    /// (replica, owner or operator), and that every replica and operator belongs to an owner. Also validates
+    /// the operators' names and scopes, and the replicas' API addresses.
     pub(super) fn validate_members(
         &self,
         owners: &[PublicKey],
@@ -219,7 +220,7 @@ fn check_api_addresses(root: &Root) -> Result<(), RootError> {
 }
 
 /// Checks that no key is used for more than one role (replica, owner or operator), that owner names are
-/// unique, and that every replica belongs to an owner in this root.
+/// unique, and that every replica has the ID of its own key and belongs to an owner in this root.
 fn check_roles(
     root: &Root,
     owners: &[PublicKey],
@@ -246,7 +247,8 @@ fn check_roles(
     Ok(())
 }
 
-/// Checks that operators have unique, valid names, and that each acts for an owner in this root.
+/// Checks the number of operators, that they have unique, valid names and valid scopes, and that each acts
+/// for an owner in this root.
 fn check_operators(root: &Root) -> Result<(), RootError> {
     let refused = |what: String| Err(RootError::Body(what));
     if root.operators.len() > MAX_OPERATORS {

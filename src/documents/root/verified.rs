@@ -65,7 +65,8 @@ impl VerifiedRoot {
 
     /// Checks a genesis against the root. The digest must match, every target and every listed source must
     /// belong to one of the root's owners, no agent key may also be a replica, owner or operator key, and
-    /// there must be enough operators to approve plans.
+    /// there must be enough operators to approve plans. A first root must also be signed by the owner of
+    /// every source that a relay carries.
     pub fn check_genesis(&self, genesis: &Genesis) -> Result<(), GenesisMismatch> {
         self.root.check_genesis(&self.operators, genesis)?;
         let signers: BTreeSet<&str> = self.root.signing_owners(&self.envelope).collect();

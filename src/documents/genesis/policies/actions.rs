@@ -45,7 +45,8 @@ impl ActionKind {
     }
 }
 
-/// Checks that an action requires enough approvals for its risk, and allows enough time for them.
+/// Checks that an action requires enough approvals for its risk, and allows enough time for them. An action
+/// that needs none must have no other approval settings.
 pub(super) fn check_approvals(action: &PolicyAction, parameters: &Parameters) -> Result<(), &'static str> {
     let Approvals { needed, within, .. } = action.controls.approvals;
     if needed < action.risk.min_approvals() {

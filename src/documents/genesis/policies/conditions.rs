@@ -155,9 +155,11 @@ pub fn check_detection(policy: &Policy) -> Result<(), &'static str> {
     }
 }
 
-/// Validates a goal's settings. Checks that a capacity model or a goal counts arriving jobs as an increase,
-/// and that its policy has no action other than `scale`. Also checks that no other condition uses `scale`,
-/// because only these produce a slot count.
+/// Validates the policies that size a pool, which are those with a capacity model or a goal.
+///
+/// A goal's settings must be valid. A main series that counts arriving jobs must be read as an increase. Such
+/// a policy may have no action other than `scale`. No other policy may use `scale`, because only these
+/// produce a slot count.
 pub fn check_capacity(policy: &Policy) -> Result<(), &'static str> {
     if let Condition::Goal(goal) = &policy.condition {
         goal.check(policy)?;

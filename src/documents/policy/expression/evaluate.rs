@@ -149,7 +149,8 @@ fn evaluate_logical(operands: &[StepValue], decides: Truth) -> StepValue {
 }
 
 /// Evaluates `condition ? then : otherwise`. A condition is certainly true (`Truth::Every`), certainly false
-/// (`Truth::None`), or may be either (`Truth::Some`). In the last case, the result covers both branches.
+/// (`Truth::None`), or may be either (`Truth::Some`). In the last case, the result covers both branches, and
+/// is unknown if either is. An unknown condition gives an unknown result.
 fn evaluate_conditional(operands: &[StepValue]) -> StepValue {
     // A validated expression always has three operands here.
     let [condition, then, otherwise] = operands else { return StepValue::Unknown(0) };
@@ -167,7 +168,7 @@ fn evaluate_conditional(operands: &[StepValue]) -> StepValue {
     }
 }
 
-/// Evaluates an arithmetic or comparison step. Returns `None` if it has no result.
+/// Evaluates an arithmetic or comparison step. Returns `None` on overflow, or if a divisor may be zero.
 fn evaluate_numeric(step: &ExpressionStep, numbers: &[ValueRange]) -> Option<StepValue> {
     let number = match (step, numbers) {
         (ExpressionStep::Negate, [number]) => number.checked_neg(),
