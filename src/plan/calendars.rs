@@ -55,7 +55,7 @@ impl<'a> Calendars<'a> {
 
     /// Checks that no freeze covers the target now, and that the policy's `schedule`, if any, allows it to
     /// act. Returns the earliest time at which one of those calendars changes, or `None` if none does within
-    /// [`HORIZON`].
+    /// [`HORIZON`]. Also fails if a calendar's time zone offsets have run out.
     fn allowed_until(
         &self,
         target: &TargetId,

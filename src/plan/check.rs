@@ -133,7 +133,8 @@ pub fn check(plan: &Plan, snapshot: &Snapshot<'_>, findings: &[Finding]) -> Resu
 }
 
 /// Checks a plan against every safety invariant (I1 and so on, listed in this module's documentation). The
-/// indexes in `context` make the cost independent of the number of targets, policies and findings.
+/// indexes in `context` make the cost independent of the number of targets, policies and findings. An unknown
+/// target ends the check at once, because the other invariants need it.
 ///
 /// # Errors
 /// Returns all invariants that the plan violates, in order.

@@ -51,7 +51,8 @@ pub(crate) fn check_cooldowns(
         .map_err(|until| HoldReason::PolicyPlansPerHour { until })
 }
 
-/// Checks that the policy's own cooldown has passed, and that its last plan for the target has been evaluated.
+/// Checks that the policy is not suspended after too many harmful plans, that its own cooldown has passed,
+/// and that its last plan for the target has been evaluated.
 fn check_policy_cooldown(
     snapshot: &Snapshot<'_>,
     policy: &Policy,

@@ -68,7 +68,8 @@ impl<'a> ChangeContext<'a> {
 }
 
 /// Returns the state to which a policy would change its target, and the limit that reduced the change, if
-/// any.
+/// any. The error is the reason why no change is possible now, for example because the target is already in
+/// that state.
 pub(crate) fn desired_state(
     action: &PolicyAction,
     kind: &TargetKind,
@@ -135,7 +136,7 @@ pub(crate) fn desired_state(
 
 /// Returns the state to which the policy's fallback, its change for when it has no data, would take the
 /// target, and the limit that reduced the change, if any (PLAN-23). Fails if the fallback reached its goal
-/// within the last hour.
+/// within the last hour, or for the same reasons as [`desired_state`].
 pub(crate) fn fallback_state(
     action: &PolicyAction,
     kind: &TargetKind,
@@ -260,6 +261,7 @@ impl ChangeDirection {
 
 /// Moves a target's slot count or number, now `amount`, as far towards the requested value as the target's
 /// and the policy's limits allow. Returns the new amount, and the limit that reduced the change, if any.
+/// Fails with the reason if no step is needed or allowed.
 fn step_toward_requested(
     action: &PolicyAction,
     amount: u32,

@@ -14,7 +14,8 @@ pub(crate) fn restraints_for_action(snapshot: &Snapshot<'_>, action: &PolicyActi
 }
 
 /// Checks that the policy's plan is not blocked by a halted policy template, a manual change to the target,
-/// or the backoff after unapplied plans. Rollbacks are exempt.
+/// plans that keep being undone, the backoff after unapplied plans, or events that an earlier plan already
+/// responded to. Rollbacks are exempt, and do not pass through this function.
 pub(crate) fn check_restraints(
     snapshot: &Snapshot<'_>,
     policy: &Policy,

@@ -13,7 +13,8 @@ use quorate_knowledge::windows::{
 };
 use quorate_types::UnixMillis;
 
-/// Returns whether the policy requires enough approvals for its risk, and the plan leaves time for them (I30).
+/// Returns whether the policy requires enough approvals for its risk (I30). A plan that must wait for
+/// approvals must also leave time for them, and must not interrupt a pending plan or an evaluation.
 pub(super) fn meets_approval_requirements(
     plan: &Plan,
     policy: &Policy,

@@ -13,7 +13,7 @@ use quorate_knowledge::{
 use quorate_types::{Digest, Millis, TargetId};
 
 /// Returns whether the plan replaces a rollback that is still valid, or repeats a valid plan that needs no
-/// approval (I3).
+/// approval (I3). It is always `false` before rules 4.
 pub(super) fn displaces_valid_plan(plan: &Plan, state: &TargetState, context: &CheckContext<'_>) -> bool {
     let Some(last) = state.recent_plans.last() else { return false };
     let snapshot = context.snapshot;
@@ -48,7 +48,8 @@ pub(super) fn target_cooldown_has_passed(
     is_exempt || cooldown_has_passed(&target.id, state, target.cooldown, of_any_policy, snapshot)
 }
 
-/// Returns whether the policy acts on the plan's target, has the plan's risk, and is not in cooldown (I15).
+/// Returns whether the policy acts on the plan's target, has the plan's risk, and is not in cooldown (I15). A
+/// rollback undoes harm, so it need not wait for the cooldown.
 pub(super) fn policy_permits_plan(
     plan: &Plan,
     policy: &Policy,
@@ -65,7 +66,7 @@ pub(super) fn policy_permits_plan(
 }
 
 /// Returns whether `cooldown` plus jitter has passed since the target's last plan. If `policy` is given, only
-/// its plans count.
+/// its plans count. The wait is capped at one hour.
 fn cooldown_has_passed(
     target: &TargetId,
     state: &TargetState,
@@ -128,7 +129,8 @@ pub(super) fn is_within_policy_plan_limits(
     !is_suspended && !awaits_evaluation && !is_at_hourly_limit
 }
 
-/// Counts the plans logged for the target in the last 60 minutes. If `policy` is given, only its plans count.
+/// Counts the target's plans of the last 60 minutes that use a budget, which under rules 4 excludes those
+/// that changed nothing. If `policy` is given, only its plans count.
 pub(super) fn count_plans_in_last_hour(
     state: &TargetState,
     policy: Option<&str>,
@@ -198,7 +200,8 @@ pub(super) fn is_within_slot_limits(
     fits(added, controls.up.slots_per_hour) && fits(removed, controls.down.slots_per_hour)
 }
 
-/// Returns whether the reversal delay has passed since every recent plan in the opposite direction (I24).
+/// Returns whether the policy's reversal delay has passed since every recent plan that moved the target in
+/// the opposite direction, whichever policy made it (I24).
 pub(super) fn may_reverse_direction(
     plan: &Plan,
     controls: &PolicyControls,

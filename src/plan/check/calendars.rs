@@ -22,7 +22,8 @@ pub(super) fn is_cut_short_by_calendar(plan: &Plan, policy: &Policy, snapshot: &
     !calendars_allow(&longer_plan, Some(policy), snapshot)
 }
 
-/// Returns whether the calendars allow the plan in every minute before it expires (I37).
+/// Returns whether the target's freezes and the policy's schedule allow the plan in every minute before it
+/// expires (I37). `policy` is `None` for a proposal's plan, which has no schedule.
 fn calendars_allow(plan: &Plan, policy: Option<&Policy>, snapshot: &Snapshot<'_>) -> bool {
     const MINUTE_MS: u64 = 60_000;
     let governance = &snapshot.genesis.governance;

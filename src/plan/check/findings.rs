@@ -34,7 +34,9 @@ pub(super) fn all_witnesses_have_findings(policy: &Policy, context: &CheckContex
     witnesses.all(|witness| context.findings_for_policy(witness).any(is_proof))
 }
 
-/// Returns whether the policy is set to act and, above low risk, has an independent witness (I18).
+/// Returns whether the policy is set to act and, above low risk, has an independent witness (I18). That is
+/// another policy that confirms the symptom, and whose sources all have other owners. A policy without an
+/// action passes here, because I15 rejects its plans.
 pub(super) fn may_leave_shadow_mode(policy: &Policy, context: &CheckContext<'_>) -> bool {
     let Some(action) = &policy.action else { return true };
     if action.controls.mode == PolicyMode::Shadow {

@@ -29,7 +29,8 @@ fn is_due_restore(plan: &Plan, proposal: &Proposal, snapshot: &Snapshot<'_>) -> 
     plan.reason == PlanReason::Rollback && is_due && reverses_change
 }
 
-/// Returns whether the plan makes the change of an approved proposal that is still valid.
+/// Returns whether the plan makes the change of an approved proposal that is still valid: its deadline has
+/// not passed, its hold is within `max_hold`, and any finding that it cites is proven in this window.
 fn is_approved_change(plan: &Plan, proposal: &Proposal, context: &CheckContext<'_>) -> bool {
     let change = &proposal.change;
     let snapshot = context.snapshot;

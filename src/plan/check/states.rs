@@ -133,7 +133,8 @@ pub(super) fn is_direction_allowed(plan: &Plan, controls: &PolicyControls) -> bo
         && (removed == 0 || controls.down.way == DirectionState::Open)
 }
 
-/// Returns whether the plan removes none of the slots that the pool's load needs, or is exempt from that (I38).
+/// Returns whether the plan removes none of the slots that the pool's load needs (I38). Rollbacks and
+/// fallbacks are exempt, as are the policies that scale the pool or enforce a calendar's `min` or `max`.
 pub(super) fn leaves_needed_slots(plan: &Plan, policy: &Policy, snapshot: &Snapshot<'_>) -> bool {
     let (_, removed) = amounts_added_and_removed(plan.preconditions.state, plan.desired);
     let scales_pool = policy.action.as_ref().is_some_and(|action| action.change == ActionKind::Scale);
@@ -161,7 +162,8 @@ pub(super) fn amounts_added_and_removed(from: DesiredState, to: DesiredState) ->
     }
 }
 
-/// Returns whether the plan undoes exactly the target's failed plan, and the policy allows that (I21).
+/// Returns whether the plan undoes exactly the target's failed plan, and the policy allows that (I21). A
+/// retry or a notification can never be undone.
 pub(super) fn is_valid_rollback(
     plan: &Plan,
     state: &TargetState,

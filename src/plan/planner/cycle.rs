@@ -160,7 +160,8 @@ impl<'a> CyclePlanner<'a> {
     }
 
     /// Returns the policy's plan that made things worse, if it is to be rolled back now: the policy allows
-    /// that, and the target is still in the state that the plan set (PLAN-15).
+    /// that, and the target is still in the state that the plan set (PLAN-15). A retry or a notification is
+    /// never rolled back.
     pub(super) fn failed_plan(&self, policy: &Policy) -> Option<&'a FailedPlan> {
         let action = policy.action.as_ref()?;
         // From rules 3 on, a pause is undone only if the policy explicitly asks for that with `Resume`.

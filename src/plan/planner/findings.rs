@@ -19,7 +19,8 @@ use quorate_knowledge::windows::snapshot::{Finality, Snapshot};
 
 impl CyclePlanner<'_> {
     /// Returns the finding that the policy is allowed to act on, with the reason to record in the plan. If
-    /// there is none, returns the decision that explains why the policy does not act (PLAN-2 and PLAN-10).
+    /// there is none, or too few reports confirm the window, returns the decision that explains why the
+    /// policy does not act (PLAN-2 and PLAN-10). `index` is the policy's index in the genesis.
     pub(super) fn actionable_finding(
         &self,
         index: usize,

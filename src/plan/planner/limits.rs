@@ -14,7 +14,8 @@ use quorate_knowledge::windows::snapshot::{Contradiction, TargetState};
 
 impl<'a> CyclePlanner<'a> {
     /// Returns the action's target and its state, unless the target is stopped (PLAN-9) or the metrics
-    /// contradict its state (PLAN-26). Also fails while a proposal has the target.
+    /// contradict its state (PLAN-26). Also fails if the target is unknown, or while a proposal holds it or
+    /// has a plan for it.
     pub(super) fn find_actionable_target(
         &self,
         action: &PolicyAction,

@@ -21,7 +21,8 @@ const PLAN_LIFETIME: Millis = Millis::from_secs(15 * 60);
 
 impl CyclePlanner<'_> {
     /// Returns the plans for the proposals that are due, oldest first and at most one per target, and
-    /// reserves their targets. A plan that the checker or `keep` rejects is left out.
+    /// reserves their targets. A plan that the checker or `keep` rejects is left out, as is one for a target
+    /// that a policy is about to roll back.
     pub(super) fn plan_proposals(&mut self, keep: &mut PlanFilter<'_>) -> Vec<Plan> {
         let snapshot = self.snapshot;
         let mut plans = Vec::new();
