@@ -101,7 +101,8 @@ impl Catalog {
     }
 
     /// Updates a metric's entry, creating it if there is capacity. `is_read` is true if a policy names the
-    /// metric and its source. A new kind or refusal raises `version`, so that the status copies the catalog.
+    /// metric and its source. Without capacity, `change` is not called. A new kind or refusal raises
+    /// `version`, so that the status copies the catalog.
     fn update(&mut self, id: &SourceId, name: &str, is_read: bool, change: impl FnOnce(&mut CatalogMetric)) {
         // Clients can make up source names, so only a source that a policy reads is exempt from the limit.
         if !self.sources.contains_key(id) && (is_read || self.sources.len() < 2 * MAX_SOURCES) {
@@ -218,7 +219,8 @@ impl Catalog {
         self.sources.values().flat_map(|source| &source.large_first_values)
     }
 
-    /// Adds the series that ended in the window that ends at `now`, and removes those that are older than `lifetime`.
+    /// Adds the series that ended in the window that ends at `now`, up to a limit per source, and removes
+    /// those that are older than `lifetime`.
     pub(crate) fn record_ended_series(
         &mut self,
         series: impl Iterator<Item = SeriesKey>,
@@ -323,7 +325,8 @@ impl Catalog {
         }
     }
 
-    /// Stores a histogram's bucket bounds, if they have changed and the source has capacity for them.
+    /// Marks a histogram as having buckets, and stores its first `MAX_BUCKET_BOUNDS` bounds if they have
+    /// changed and the source has capacity for them.
     pub(crate) fn set_bounds(&mut self, source: &str, name: &str, bounds: &[f64]) {
         self.mark_buckets(source, name);
         let Some(CatalogSource { metrics, bytes, .. }) = self.sources.get_mut(source) else { return };

@@ -137,7 +137,8 @@ impl CoverageTracker {
     }
 
     /// Closes a window. Returns the data losses that the replica's report on that window must declare, and
-    /// discards them. `has_quota` returns whether a source has a dedicated partition.
+    /// discards those that affect no later window. `has_quota` returns whether a source has a dedicated
+    /// partition.
     pub(crate) fn close(
         &mut self,
         window: WindowIndex,

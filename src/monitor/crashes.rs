@@ -42,8 +42,8 @@ impl Crashes {
         Self { incomplete_until: BTreeMap::new(), previous_list: None }
     }
 
-    /// Marks in a report's `list` the success counters of each `failing` policy that reads one of
-    /// `crashed_series`. A sender that crashed may have had a success that it never exported.
+    /// Marks as incomplete, in a report's `list`, the success counters of each `failing` policy that reads
+    /// one of `crashed_series`. A sender that crashed may have had a success that it never exported.
     pub(crate) fn record(
         &mut self,
         reads: &PolicyReads,

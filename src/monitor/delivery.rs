@@ -65,7 +65,8 @@ impl<S: Clone + Default + Ord> RelayedSources<S> {
         Some(source)
     }
 
-    /// Records that the relay received a batch from a sender.
+    /// Records that the relay received a batch from a sender. Sources and senders beyond their limits are not
+    /// recorded.
     pub fn record_batch(&mut self, batch: &Batch, sender: &S, now: UnixMillis) {
         for source in batch.sources_without_repeats() {
             if let Some(source) = self.touch_source(source, now)
@@ -111,7 +112,8 @@ impl<S: Clone + Default + Ord> RelayedSources<S> {
         }
     }
 
-    /// Records a lost request from this sender, or from an unknown sender if `sender` is `None`.
+    /// Records a lost request for every source that this sender has carried. If `sender` is `None`, it is
+    /// unknown, so the loss applies to all sources.
     pub fn record_loss_for_sender(&mut self, sender: Option<&S>, now: UnixMillis) {
         let Some(sender) = sender else {
             self.missed_at = now;

@@ -95,7 +95,8 @@ impl Route {
     }
 
     /// Stores when the source first used the other route `name`, which later shows whether that route has
-    /// replaced this one. Returns whether anything changed.
+    /// replaced this one. Uses from the time when the source was still switching to this route are ignored.
+    /// Returns whether anything changed.
     ///
     /// For example, a source moves from relay A to relay B. B's route must ignore the last requests through
     /// A. Otherwise A could later seem to have replaced B, and an outage of B would go unnoticed.

@@ -23,7 +23,7 @@ impl Overflows {
 
     /// Records a point of an overflow series, in which an OpenTelemetry SDK counts the events beyond its
     /// cardinality limit. Returns whether the point shows new such events. For a running total, that means
-    /// that it has changed since the last point.
+    /// that it has changed since the last point, or that this is its first.
     pub(crate) fn record(&mut self, point: &BatchPoint<'_>, context: PointContext) -> bool {
         let total = match (&point.sample.measure, context.role) {
             // Of a classic histogram's parts, only the `+Inf` bucket has the total count.

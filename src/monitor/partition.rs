@@ -79,9 +79,9 @@ impl SourcePartition {
         }
     }
 
-    /// Adds a point to its window, or skips it if its series is not selected. `on_new_series` is called for a
-    /// series that is not in the index, with whether it is selected. `per_stream` is the number of samples
-    /// that a window keeps for each stream.
+    /// Adds a point to its window, or skips it if its series is not selected. Fails if the point exceeds a
+    /// quota. `on_new_series` is called for a series that is not in the index, with whether it is selected.
+    /// `per_stream` is the number of samples that a window keeps for each stream.
     pub(crate) fn add_point(
         &mut self,
         incoming: PointInContext<'_>,
@@ -108,7 +108,8 @@ impl SourcePartition {
     }
 
     /// Returns the ID of the point's series, and adds the series to the index if needed. If no policy or
-    /// target selects the series, lists it in `unselected` instead and returns `None`.
+    /// target selects the series, lists it in `unselected` instead and returns `None`. An unselected
+    /// heartbeat series is the exception: it is stored, up to a limit per source.
     fn resolve_series(
         &mut self,
         point: &BatchPoint<'_>,

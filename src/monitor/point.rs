@@ -323,7 +323,7 @@ pub struct Batch {
     pub invalid_event: Option<String>,
 }
 
-/// A saved position in a batch, for rolling back later additions.
+/// A saved position in a batch, for removing the points that are added after it.
 #[derive(Clone, Copy, Debug)]
 pub struct BatchSavepoint {
     entries: usize,
@@ -356,7 +356,11 @@ impl Batch {
         }
     }
 
-    /// Removes everything that was added since `mark`.
+    /// Removes the points that were added since `mark`.
+    ///
+    /// Refusals stay, because they count points that the batch never stored. The current context (the sender
+    /// and role) stays too, because it also applies to the points that are added next. Bucket bounds are not
+    /// removed, so do not call [`Self::push_bounds`] between the savepoint and its rollback.
     #[doc(hidden)]
     pub fn roll_back(&mut self, mark: BatchSavepoint) {
         self.entries.truncate(mark.entries);
@@ -578,7 +582,8 @@ impl Batch {
         })
     }
 
-    /// Returns the source of each point and event, omitting consecutive duplicates.
+    /// Returns the source of each point, omitting consecutive duplicates, and then the lineage source if the
+    /// batch has events. A source can appear again after another one.
     pub fn sources_without_repeats(&self) -> impl Iterator<Item = &str> {
         let mut previous_source = "";
         let point_sources = self.points().filter_map(move |point| {

@@ -241,7 +241,9 @@ impl RecentLosses {
             && !self.added.iter().any(|(_, added)| added.is_read_by_selector(key))
     }
 
-    /// Adds the losses to a report's list, and returns it unless it is empty.
+    /// Adds the recent losses to a report's `list` of incomplete series, and returns it unless it is empty.
+    /// The result marks everything as incomplete if a loss may affect any source, or if the list cannot be
+    /// shortened to fit.
     pub(crate) fn complete_list(&self, mut list: IncompleteSeries) -> Option<IncompleteSeries> {
         // A loss that may affect any source makes a detailed list pointless.
         let everything = IncompleteSeries { everything: true, ..IncompleteSeries::default() };

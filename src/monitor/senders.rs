@@ -209,8 +209,9 @@ impl Exports {
         }
     }
 
-    /// Records that a scrape failed or its target was removed, if the point shows that. `window` is the point's own, or
-    /// the oldest open one: a scrape that times out is dated to its start, so it is often late.
+    /// Records that a scrape failed or its target was removed, if the point shows that. `window` is the
+    /// point's own window, or the oldest open one if the point is late: a scrape that times out is dated to
+    /// its start, so it is often late.
     pub(crate) fn record_missed_scrape(
         &mut self,
         point: &BatchPoint<'_>,
@@ -229,7 +230,7 @@ impl Exports {
     }
 
     /// Records that the point's sender has exported, if the point shows that. Only the newest export per
-    /// sender and window is kept. `window` is the length of a window.
+    /// sender and window is kept, for a limited number of senders. `window` is the length of a window.
     pub(crate) fn record(
         &mut self,
         point: &BatchPoint<'_>,
@@ -395,7 +396,9 @@ pub(crate) fn is_failed_scrape(point: &BatchPoint<'_>, role: PointRole) -> bool 
     missed_scrape(point, role) == Some(MissedScrape::Failed)
 }
 
-/// Interprets `up = 0` and the end marker of `up`, from Prometheus or from the receiver of an OpenTelemetry Collector.
+/// Returns whether the point shows a failed scrape (`up = 0`) or a removed scrape target (the end marker of
+/// `up`), or `None` for any other point. `up` comes from Prometheus or from the receiver of an OpenTelemetry
+/// Collector.
 #[inline]
 fn missed_scrape(point: &BatchPoint<'_>, role: PointRole) -> Option<MissedScrape> {
     let missed = match point.sample.measure {

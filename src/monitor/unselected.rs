@@ -135,7 +135,8 @@ impl UnselectedList {
         true
     }
 
-    /// Records a series that no policy or target selects.
+    /// Lists a series that no policy or target selects. If it cannot be listed, only the time of its newest
+    /// sample is recorded.
     pub(crate) fn add(&mut self, source: SourceId, fingerprint: u64, series: UnselectedSeries) {
         let has_capacity = self.bytes + series.memory_bytes() <= MAX_LIST_BYTES
             && (self.listed.len() < MAX_SOURCES || self.listed.contains_key(&source));

@@ -201,6 +201,7 @@ impl PartitionWindows {
     }
 
     /// Adds a point's sample to its window. `per_stream` is the number of samples kept per stream or gauge.
+    /// Fails if the sample exceeds a quota on samples or streams.
     pub(crate) fn add(
         &mut self,
         window: WindowIndex,
@@ -276,7 +277,9 @@ impl WindowSamples {
         }
     }
 
-    /// Adds a sample, and returns the change in the window's memory use.
+    /// Adds a sample, and returns the change in the window's memory use. A full stream keeps its newest
+    /// `per_stream` samples. A delta beyond its own limit is refused instead, because dropping an older one
+    /// would lose events unnoticed.
     fn add(
         &mut self,
         rules: Rules,

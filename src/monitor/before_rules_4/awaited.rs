@@ -272,6 +272,7 @@ impl ExportTracker {
     }
 
     /// Returns when the source last may have lost samples. The replica's start counts as such a loss.
+    /// `has_quota` is whether the source has a dedicated partition.
     fn last_data_loss_time(&self, source: &SourceId, has_quota: bool) -> UnixMillis {
         let mut newest = self.all;
         if let Some(own) = self.sources.get(source) {
@@ -348,7 +349,9 @@ impl ExportTracker {
         stored.copied().unwrap_or(Millis::ZERO)
     }
 
-    /// Expires the export intervals from before the restart, and merges the others with those of `metrics`.
+    /// Drops the export intervals from before the restart once their source has had time to show its own.
+    /// Then merges the remaining ones with those of `metrics`, to be saved for the next restart. `end` is the
+    /// end of the closed window, and `length` its length.
     fn update_inherited_intervals(
         &mut self,
         metrics: &BTreeMap<(&SourceId, &str), MetricSeries<'_>>,

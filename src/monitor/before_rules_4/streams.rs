@@ -69,7 +69,7 @@ impl Streams {
 
     /// Updates a cumulative stream's last value. Returns the stream's increase in the window being closed, if
     /// known, and whether that increase is complete. It is incomplete if the first sample only set the
-    /// baseline.
+    /// baseline, or if a decrease may or may not have been a reset.
     pub(crate) fn advance(
         &mut self,
         key: StreamKey,

@@ -419,7 +419,8 @@ impl IngestEndpoint {
         IngestResponse::Accepted(form, progress)
     }
 
-    /// Passes a batch's lineage events to the analysis, and its rejections to the monitor's counters.
+    /// Passes a batch's lineage events to the analysis, and its rejections to the monitor's counters. Refuses
+    /// the request under rules 1, or if the buffer of pending events is full.
     fn ingest_events(
         &self,
         mut batch: Batch,
@@ -453,7 +454,8 @@ impl IngestEndpoint {
     }
 
     /// Rejects a request because of overload. The sources that the request may contain are marked as having
-    /// incomplete data on this replica, because other replicas may have accepted the same request.
+    /// incomplete data on this replica, because other replicas may have accepted the same request. A relay
+    /// retries, so from rules 2 on its requests mark no source.
     fn reject_overloaded(
         &self,
         form: BodyFormat,
@@ -484,7 +486,8 @@ impl IngestEndpoint {
         IngestResponse::Overloaded(form)
     }
 
-    /// Marks the sources that a rejected or abandoned body may contain as incomplete.
+    /// Marks the sources that a rejected or abandoned body may contain as incomplete. A relay's request marks
+    /// none, because a relay reports its own losses in its heartbeats.
     fn record_refused_request(
         &self,
         protocol: IngestProtocol,

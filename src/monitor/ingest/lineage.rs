@@ -322,7 +322,8 @@ impl SharedLineageState {
     }
 
     /// Adds the lineage gauges to a window that is about to close. Returns whether they may be incomplete
-    /// because events were missed.
+    /// because events were missed or are still in flight. Adds nothing, and returns `false`, if the window is
+    /// already closed or no event has ever arrived.
     pub(crate) fn add_gauges_to_window(
         &self,
         monitor: &mut Monitor,

@@ -43,7 +43,8 @@ struct SharedOriginsInner {
 
 impl SharedOrigins {
     /// Loads the record of which clients and relays send each source from `directory`, or starts with an
-    /// empty record if none was saved.
+    /// empty record if none was saved. An unreadable file is only logged, because the record is rebuilt from
+    /// incoming requests.
     #[must_use]
     pub fn load(directory: &Path) -> Self {
         let path = directory.join(ORIGINS_FILE_NAME);

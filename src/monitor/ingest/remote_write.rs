@@ -273,7 +273,8 @@ impl<'a> WriteRequestReader<'_, 'a> {
     }
 
     /// Reads a `TimeSeries`, and adds its samples as a gauge or counter. They are also added to each classic
-    /// histogram that policies read and that the series is a part of.
+    /// histogram that policies read and that the series is a part of. Its native histograms are counted as
+    /// refused.
     fn read_series(&mut self, message: PositionedMessage<'a>) -> Result<(), RemoteWriteError> {
         // Read the labels first, because they may appear after the samples.
         let rest = self.labels.read(message, self.context)?;
@@ -291,7 +292,8 @@ impl<'a> WriteRequestReader<'_, 'a> {
     }
 
     /// Returns whether a series is a counter. Its type label decides first, then metadata, the policies and
-    /// its name (REMOTE-3, REMOTE-5, REMOTE-7).
+    /// its name (REMOTE-3, REMOTE-5, REMOTE-7). Under rules 4, a policy that reads a counter goes before
+    /// metadata. Before rules 3, only metadata and the name count.
     fn is_counter(&self, job: Option<&str>, name: &str, type_label: Option<&str>) -> bool {
         let DecodeContext { rules, hints, .. } = self.context;
         if !rules.policies_decide_metric_types() {

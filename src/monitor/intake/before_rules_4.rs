@@ -49,7 +49,8 @@ impl Monitor {
     /// Fits the `sampled` series into a report, and returns it with the number of omitted series per source.
     ///
     /// If all of them fit, the caller adds the `awaited` series afterwards. Otherwise a source with too many
-    /// series would leave no capacity for the awaited series of other sources, so those are included here.
+    /// series would leave no capacity for the awaited series of other sources, so those are included here,
+    /// unless they would displace the sampled series of a source that fitted.
     pub(super) fn fill_report(
         &self,
         sampled: SortedSummaries,

@@ -57,8 +57,9 @@ impl Monitor {
         Ok(WindowResult { window, summary, unseen: UnseenSources { selection, ..unseen }, left_out })
     }
 
-    /// Removes the series that `selection` does not include from `summaries`. Also takes out the heartbeats that
-    /// no policy reads, which have the lowest priority in a report, and returns those that have a sample.
+    /// Removes the series that `selection` does not include from `summaries`. Also takes out the heartbeats
+    /// (series that show that an engine is running) that no policy reads, which have the lowest priority in a
+    /// report, and returns those that have a sample.
     fn apply_selection(
         &self,
         summaries: &mut SortedSummaries,

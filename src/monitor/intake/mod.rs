@@ -255,7 +255,7 @@ impl Monitor {
     /// Records that the process is running. Call it at least once a second, and before closing a window.
     ///
     /// A long time since the previous call means that the process stalled. Senders may have timed out in the
-    /// meantime, so a stall is recorded as a loss of samples from all sources.
+    /// meantime, so from rules 2 on a stall is recorded as a loss of samples from all sources.
     pub fn record_process_running(&mut self, now: UnixMillis) {
         let MonitorParameters { rules, window, .. } = self.parameters;
         let previous_call = self.running_at.replace(now).unwrap_or(now);

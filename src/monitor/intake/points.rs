@@ -85,7 +85,8 @@ impl Monitor {
         self.count_accepted(source, uncounted_accepted);
     }
 
-    /// Records a refused point as a loss, counts it, and keeps the request's first example for each reason.
+    /// Counts a refused point, records it as a loss if a policy reads its series, and keeps the request's
+    /// first example for each reason.
     fn refuse_point(
         &mut self,
         point: &BatchPoint<'_>,
@@ -129,8 +130,8 @@ impl Monitor {
         }
     }
 
-    /// Records the points that the decoder refused. Their timestamps are unknown, so the loss is recorded in
-    /// the window in which they arrived.
+    /// Records the points that the decoder refused in the catalog, and as a loss if a policy may read their
+    /// metric. Their timestamps are unknown, so the loss is recorded in the window in which they arrived.
     fn record_refused_metrics(&mut self, batch: &Batch, now: UnixMillis) {
         let period = (now.minus(self.parameters.window), now);
         let tracks_senders = self.parameters.rules.tracks_senders();
@@ -179,8 +180,8 @@ impl Monitor {
         }
     }
 
-    /// Records a point that the monitor refused. If the point's window is not open, the loss is recorded in
-    /// the window in which it arrived.
+    /// Records a point that the monitor refused in the catalog, and as a loss if a policy reads its series.
+    /// If the point is late or in the future, the loss is recorded in the window in which it arrived.
     fn record_refused_point(
         &mut self,
         key: &SeriesKey,
@@ -306,8 +307,9 @@ impl Monitor {
         added
     }
 
-    /// Returns the open window for a point, or an error if its timestamp is too far ahead. A late point gets
-    /// the oldest open window, because the caller records a failed scrape there before it refuses the point.
+    /// Returns the open window for a point, or an error if its timestamp is too far ahead of `now` or of the
+    /// oldest open window. A late point gets the oldest open window, because the caller records a failed
+    /// scrape there before it refuses the point.
     fn find_window(
         &self,
         point: &BatchPoint<'_>,

@@ -170,8 +170,9 @@ impl Unreported {
     }
 }
 
-/// Adds increases from unreported windows to a series' summary, and marks the series as sampled. Each
-/// increase comes with the age of its period's start, and those of the same age are summed.
+/// Adds increases from unreported windows to a series' summary, and marks the series as sampled. Any level
+/// that it had is replaced. Each increase comes with the age of its period's start, and those of the same age
+/// are summed.
 fn add_increases(series: &mut CombinedSeries, increases: impl Iterator<Item = (IncreaseAge, Quantity)>) {
     let mut growth = match std::mem::replace(&mut series.value, CombinedValue::Unchanged) {
         CombinedValue::Growth(growth) => *growth,

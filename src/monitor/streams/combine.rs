@@ -55,7 +55,8 @@ struct SeriesOutlook {
 }
 
 impl SeriesOutlook {
-    /// Decides how the increase of one sender counts. `counter` is the value of the sender's `part`.
+    /// Decides whether the newest increase of one sender counts as certain, as doubtful, or not at all.
+    /// `counter` is the value of the sender's `part`.
     fn classify(&self, part: &Part<'_>, counter: &Counter, closing: &Closing<'_>) -> Contribution {
         if part.is_on_time() {
             return Contribution::Certain;
@@ -215,7 +216,8 @@ impl<'a> SeriesCombiner<'a> {
     }
 
     /// Applies a counter's totals or deltas in this window, or an export that omits the counter and so shows
-    /// an increase of zero. Returns `false` if there is none of these, or if the stream is a level.
+    /// an increase of zero. Returns `false` if there is none of these, or if the stream is a level (a gauge
+    /// or an up-down counter).
     fn apply_counter_samples(
         &mut self,
         stream: &mut Stream,
@@ -487,7 +489,8 @@ impl<'a> SeriesCombiner<'a> {
         CombinedValue::Growth(Box::new(growth))
     }
 
-    /// Returns the outlook of a counter's series. `freshness` is that of its freshest sender.
+    /// Returns the facts about a whole series that decide whether the increases of its late senders still
+    /// count. `freshness` is that of its freshest sender.
     fn series_outlook(&self, closing: &Closing<'_>, freshness: Freshness) -> SeriesOutlook {
         let newest = self.parts.iter().map(|part| part.stream.newest).max().unwrap_or_default();
         let are_all_overdue = freshness == Freshness::Overdue;
@@ -503,7 +506,7 @@ impl<'a> SeriesCombiner<'a> {
 
     /// Adds one sender's rate to its series' `growth`. A new increase from which no rate follows, such as
     /// that of a task that exports once, is added to `growth.unpaced` instead. A late sender without a new
-    /// increase adds nothing.
+    /// increase adds nothing, and neither does a worker's first increase once its next export is overdue.
     fn add_rate(
         &self,
         growth: &mut CombinedGrowth,

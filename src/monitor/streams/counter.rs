@@ -200,7 +200,8 @@ impl Counter {
     /// increase whose period is unknown is added as doubtful. `gaps` are the stream's gaps before this
     /// window.
     ///
-    /// `totals.restarts` means that the counter can reset without a new start time.
+    /// A total that only arrived out of order is skipped. `totals.restarts` means that the counter can reset
+    /// without a new start time.
     pub(super) fn add_totals(
         &mut self,
         totals: &CumulativeSamples,

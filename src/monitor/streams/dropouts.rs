@@ -36,6 +36,9 @@ impl SenderStreams {
     /// marker, while its sender still exports. Its last value may still be true, so it stays a possible part
     /// of its metric's sums for a while.
     ///
+    /// It is kept only if a policy adds up its series, its metric has a live stream, and no newer stream may
+    /// have replaced it.
+    ///
     /// For example, a sender last set the length of queue A to 50, and now exports only queue B with 3. The
     /// sum over both queues is then reported as 3 to 53, because A may still have its jobs.
     pub(super) fn keep_dropouts(

@@ -202,7 +202,8 @@ impl SenderStreams {
         summaries
     }
 
-    /// Returns the series whose end marker was delayed until their streams had expired, as by an outage of a relay.
+    /// Returns the series that have an end marker in this window but no stream. An outage of a relay can
+    /// delay a marker until the streams have expired.
     fn find_ends_without_streams(
         &self,
         closing: &Closing<'_>,
@@ -551,7 +552,8 @@ fn may_have_older_total(entry: &SeriesEntry, index: &SeriesIndex) -> bool {
 }
 
 /// Returns whether the series of `entry`, which arrived in the `current` export, comes from the same scrape
-/// target as the `earlier` export. A recording rule's series never does.
+/// target as the `earlier` export. That always holds for a sender that is not scraped, and otherwise never
+/// for a recording rule's series.
 fn is_same_target(earlier: Export, current: Option<&Export>, entry: &SeriesEntry) -> bool {
     match earlier.labels {
         Some(SenderId::UNKNOWN) => true, // The sender is not scraped, so it has no target labels.

@@ -224,8 +224,8 @@ impl<'a> BatchAssembler<'a> {
         self.resource = self.encode_resource();
     }
 
-    /// Encodes the current resource's source name and its remaining attributes, and returns both. Also sets
-    /// the source and the sender of the points that follow.
+    /// Encodes the current resource's source name and its other attributes, and returns both. Attributes that
+    /// identify a process are left out. Also sets the source and the sender of the points that follow.
     fn encode_resource(&mut self) -> Result<(Vec<u8>, Vec<u8>), RefusalReason> {
         self.sort_attributes()?;
         let service = match self.attributes.iter().find(|(key, _)| *key == SERVICE_NAME_ATTRIBUTE) {
@@ -332,7 +332,7 @@ impl<'a> BatchAssembler<'a> {
         }
     }
 
-    /// Adds a gauge or sum point.
+    /// Adds a gauge or sum point. Counts it as refused if it is invalid.
     pub(crate) fn add_number(&mut self, shape: MetricShape, header: PointHeader, value: Option<PointValue>) {
         self.add_point(shape.kind, header, || {
             let value = match value.ok_or(RefusalReason::NoValue)? {
@@ -465,7 +465,8 @@ impl<'a> BatchAssembler<'a> {
         Ok(())
     }
 
-    /// Stores the identity of the current point's series in `self.identity`.
+    /// Encodes the current point's series key (its source, metric name, attributes and resource) into
+    /// `self.identity`. Fails if a part is invalid, or if the key is too large.
     #[inline]
     fn encode_identity(&mut self) -> Result<(), RefusalReason> {
         let name = self.name?;
@@ -489,7 +490,7 @@ impl<'a> BatchAssembler<'a> {
     }
 
     /// Sorts the attributes by key. For duplicate keys it keeps the smallest value, because clients change
-    /// the order between exports.
+    /// the order between exports. Fails if there are too many attributes.
     fn sort_attributes(&mut self) -> Result<(), RefusalReason> {
         if self.attributes.len() > MAX_ATTRIBUTES {
             return Err(RefusalReason::TooManyAttributes);

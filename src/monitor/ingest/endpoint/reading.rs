@@ -105,7 +105,8 @@ struct BodyBuffer<'a> {
 }
 
 impl BodyBuffer<'_> {
-    /// Appends `data`, and acquires the permits that the larger buffer needs.
+    /// Appends `data`, and acquires the permits that the larger buffer needs. Fails if the body becomes too
+    /// large, or the memory budget is exhausted.
     fn add(&mut self, data: &[u8]) -> Result<(), BodyReadError> {
         let size = self.bytes.len() + data.len();
         if size > MAX_BODY_BYTES {

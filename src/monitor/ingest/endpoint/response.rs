@@ -54,6 +54,9 @@ impl IngestProgress {
 
 /// Builds the response to an accepted request. It includes the number of rejected points and the reasons, if
 /// there are any.
+///
+/// Remote write is the exception, because its success response has no body. It carries only a quota warning,
+/// and becomes an error if every point had an invalid name, source or attribute.
 #[must_use]
 pub fn success_response(form: BodyFormat, reported: &IngestProgress) -> Response {
     match (form, reported) {

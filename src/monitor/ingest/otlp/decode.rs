@@ -113,7 +113,8 @@ fn no_points_error(format: OtlpFormat, field: &str) -> DecodeError {
 }
 
 /// Returns the assembled batch of data points. If the batch has no valid points, calls `find_unknown` to look
-/// for an unrecognized field in the request that may be the cause, and reports that field to the client.
+/// for an unrecognized field in the request that may be the cause, and reports that field to the client. That
+/// is an error if no point was refused either, and otherwise only explains the refusals.
 fn finish_batch(
     assembler: BatchAssembler<'_>,
     format: OtlpFormat,

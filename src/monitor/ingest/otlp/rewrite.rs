@@ -36,7 +36,9 @@ pub fn map_times(
     rewrite(body, content_type, content_encoding, map, &keep)
 }
 
-/// Applies `map` to every timestamp in a body, and `rename` to every metric name and string attribute.
+/// Applies `map` to the start time and the time of every point, and `rename` to every metric name and to the
+/// string attributes of resources and points. Times of zero, which mean unknown, exemplars and nested
+/// attribute values stay unchanged.
 pub fn rewrite(
     body: &[u8],
     content_type: Option<&str>,

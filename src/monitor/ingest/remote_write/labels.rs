@@ -81,7 +81,7 @@ impl<'a> SeriesLabels<'a> {
     }
 
     /// Stores a label as the metric name, the job, the server or an attribute, and tracks whether labels are
-    /// sorted.
+    /// sorted. A label with an empty value is ignored.
     #[inline]
     fn add(&mut self, name: &'a str, value: &'a str, context: &DecodeContext) {
         match name {

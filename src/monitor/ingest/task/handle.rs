@@ -121,7 +121,7 @@ impl MonitorHandle {
 
     /// Queues a batch for the monitor task, and returns the receiver of its outcome. `client` has the sources
     /// of the request's token, and `logged` is the original request, for the telemetry log. Fails if the task
-    /// has ended, or if the client's quota or the queue is full, which is recorded as a data loss.
+    /// has ended. Also fails, and records a data loss, if the client's quota or the queue is full.
     pub(crate) fn enqueue_request(
         &self,
         batch: Batch,
@@ -235,7 +235,8 @@ impl MonitorHandle {
         self.heartbeat
     }
 
-    /// Records which sources a client sent.
+    /// Records the route (a relay, or the direct connection) of each source in the batch. Without a token
+    /// (`tenant`), also records that this client sends those sources.
     pub(crate) fn record_request(
         &self,
         client: &RequestOrigin,
@@ -254,7 +255,7 @@ impl MonitorHandle {
     }
 
     /// Records that a request was lost before its points were decoded. Those points may have timestamps as
-    /// old as `from`.
+    /// old as `from`. A relay's request is not recorded.
     pub(crate) fn record_unread_request(
         &self,
         client: &RequestOrigin,

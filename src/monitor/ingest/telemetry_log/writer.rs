@@ -133,7 +133,8 @@ impl Writer {
         Ok(())
     }
 
-    /// Deletes old files, and starts a new one for the record `first`.
+    /// Deletes old files, and starts a new one for the record `first`. Fails if the disk has less free space
+    /// than a full log needs.
     fn start_segment(&mut self, first: &Record, retention: Millis) -> io::Result<()> {
         if let Some(mut file) = self.file.take() {
             file.flush()?;
@@ -157,8 +158,8 @@ impl Writer {
         self.file.insert(BufWriter::with_capacity(BUFFER_BYTES, file)).write_all(MAGIC)
     }
 
-    /// Deletes the oldest files while the log is too large, or while the others cover `retention`. Fails if a
-    /// full log covers too short a time to be useful.
+    /// Deletes the oldest files while the log is too large, or while the others cover `retention`. The newest
+    /// file always stays. Fails if a full log covers too short a time to be useful.
     fn delete_old_segments(&mut self, now: UnixMillis, retention: Millis) -> io::Result<()> {
         let running_for = now.since(*self.running_since.get_or_insert(now));
         while let Some((oldest, next)) = self.segments.front().zip(self.segments.get(1)) {
