@@ -137,8 +137,9 @@ impl DatabaseAddress {
         Box::pin(self.negotiate()).await
     }
 
-    /// Connects with or without TLS, in the order that libpq uses for each `sslmode`. If both attempts fail
-    /// under `prefer`, the first error is returned.
+    /// Connects with or without TLS, in the order that libpq uses for each `sslmode`. `allow` and `prefer`
+    /// try the other way only after an error that may depend on TLS. If both attempts fail under `prefer`,
+    /// the first error is returned.
     async fn negotiate(&self) -> Result<PgConnection, sqlx::Error> {
         let plain = self.options.clone().ssl_mode(PgSslMode::Disable);
         // libpq never uses TLS on a Unix socket.

@@ -82,7 +82,8 @@ pub(crate) async fn read_applied_height(
 }
 
 /// Locks the `applied_height` row until the transaction ends, and returns the newest stored block.
-/// `generation` is the number that this connection got when it claimed the database.
+/// `generation` is the number that this connection got when it claimed the database. Fails if a later
+/// connection has claimed it.
 pub(crate) async fn lock_applied_height(
     connection: &mut PgConnection,
     generation: i64,

@@ -169,8 +169,8 @@ impl StoreWriter {
     }
 }
 
-/// Returns `true` if the block directly follows the newest stored block, and `false` if it is already stored.
-/// Any other block is an error.
+/// Returns `true` if the block directly follows the newest stored block, and `false` if its height is already
+/// stored. Fails if it skips a height, or if it or its parent differs from the stored block.
 async fn is_next_block(
     connection: &mut PgConnection,
     newest: &NewestStoredBlock,

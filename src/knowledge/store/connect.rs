@@ -285,7 +285,8 @@ async fn with_timeout<T>(
 /// such a pooler it would be lost or never released.
 ///
 /// To detect such a pooler, open a second connection while this one is idle. The pooler either hands this
-/// connection's backend to the second, or gives this one another backend afterwards.
+/// connection's backend to the second, or gives this one another backend afterwards. The check passes if no
+/// second connection can be opened.
 async fn refuse_transaction_pooler(
     connection: &mut PgConnection,
     address: &DatabaseAddress,

@@ -49,7 +49,8 @@ impl StoreWriter {
     }
 
     /// Records the gap up to the checkpoint, stores the checkpoint's plans, and advances the applied height.
-    /// `signed` is the newest view in which this replica has signed a message.
+    /// `signed` is the newest view in which this replica has signed a message. Does nothing if the database
+    /// has already reached the checkpoint.
     async fn skip_without_timeout(
         &mut self,
         checkpoint: &StoreCheckpoint,

@@ -13,8 +13,9 @@ use crate::{
 use quorate_explain::{BlockRecord, Explanation, HistoryEntry, PolicyThresholds};
 use quorate_types::{Height, UnixMillis};
 
-/// Marks the blocks at `heights`, which span the agreed `times`, as recorded. Call it before
-/// [`insert_record`] for those blocks. A period is a run of consecutive blocks whose history is stored.
+/// Marks the blocks at `heights`, which span the agreed `times`, as having their history stored. Call it
+/// before [`insert_record`] for those blocks. A period is a run of consecutive blocks whose history is
+/// stored.
 pub(crate) async fn start_or_extend_period(
     connection: &mut PgConnection,
     heights: RangeInclusive<Height>,
@@ -206,9 +207,10 @@ async fn insert_entries(
     Ok(())
 }
 
-/// Deletes up to `limit` each of the findings, reasons and thresholds that ended before the oldest stored
-/// window, and returns the largest count. It deletes nothing unless that window starts before
-/// `oldest_day_ends`, because nothing has expired in a younger database.
+/// Deletes the reasons, thresholds and history entries that ended before the oldest stored window, up to
+/// `limit` of each, and returns the largest count. Of the entries, only the kinds `finding`, `shadow_plan`
+/// and `target` expire. It deletes nothing unless that window starts before `oldest_day_ends`, because
+/// nothing has expired in a younger database.
 pub(crate) async fn remove_expired(
     connection: &mut PgConnection,
     oldest_day_ends: UnixMillis,

@@ -89,8 +89,8 @@ impl ArchiveReader {
         Ok(rows.iter().filter_map(|row| serde_json::from_slice(row).ok()).collect())
     }
 
-    /// Reads the reasons that held at `at` for the policy, template or target `name`. It returns up to `limit`
-    /// of them, for the policies whose names follow `after`.
+    /// Reads the reasons that held at `at` for the policy, template or target `name`. It returns up to
+    /// `limit` of them, for the policies whose names follow `after`. A row that cannot be decoded is skipped.
     pub async fn fetch_reasons(
         &self,
         name: &str,

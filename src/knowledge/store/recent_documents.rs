@@ -31,7 +31,8 @@ impl StoreWriter {
         with_apply_timeout(self.query_newest_documents(i64::try_from(bundles).unwrap_or(i64::MAX))).await
     }
 
-    /// Reads the newest plans and up to `max_bundles` of the newest bundles, and returns both oldest first.
+    /// Reads up to `MAX_PLANS` of the newest plans, and up to `max_bundles` of the newest evidence bundles
+    /// within a limit on their total size. Returns both oldest first.
     async fn query_newest_documents(&mut self, max_bundles: i64) -> Result<NewestDocuments, StatementError> {
         let mut plans = sqlx::query_scalar!(
             "SELECT c.envelope FROM plans p JOIN certificates c ON c.plan = p.digest

@@ -186,9 +186,10 @@ impl StoreWriter {
         Ok(removed.rows_affected())
     }
 
-    /// Deletes the rows that belong to blocks older than the oldest stored window, and returns the largest
-    /// number of rows deleted from one table. Nothing is deleted unless that window starts before
-    /// `oldest_day_ends`, because no rows can have expired in a younger database.
+    /// Deletes the refusals, conduct facts, shadow-mode plans, window gaps and headers of blocks older than
+    /// the oldest stored window, up to `ROWS_PER_SWEEP` of each. Returns the largest number of rows deleted
+    /// from one table. Nothing is deleted unless that window starts before `oldest_day_ends`, because no rows
+    /// can have expired in a younger database.
     async fn remove_old_rows(&mut self, oldest_day_ends: UnixMillis) -> Result<i64, StatementError> {
         sqlx::query_scalar!(
             r#"WITH oldest AS (
@@ -225,9 +226,9 @@ impl StoreWriter {
         .map_err(StatementError::error_mapper_for_table("refusals, conduct_facts, advice, window_gaps or block_headers"))
     }
 
-    /// Deletes the series that no stored window uses, and returns their number. Nothing is deleted while the
-    /// database still has a window written by an older version of quorate, because that version did not mark
-    /// series as used.
+    /// Deletes up to `ROWS_PER_SWEEP` series that were last used before the oldest stored day, and returns
+    /// their number. Nothing is deleted while the database still has a window written by an older version of
+    /// quorate, because that version did not mark series as used.
     async fn remove_unused_series(&mut self) -> Result<i64, StatementError> {
         let removed = sqlx::query!(
             "DELETE FROM series WHERE id IN (
