@@ -217,7 +217,8 @@ impl VerifiedCase {
     }
 
     /// Combines the signed conduct documents that individual replicas returned into one with all of their
-    /// signatures. Returns `None` unless f + 1 replicas have signed the same bytes.
+    /// signatures. Returns `None` unless f + 1 replicas have signed the same bytes, and those are a valid
+    /// case for this committee.
     #[must_use]
     pub fn combine_envelopes<'a>(
         answers: impl IntoIterator<Item = &'a [u8]>,

@@ -86,7 +86,8 @@ impl ConductStatement {
     }
 
     /// Decodes the signer's counters about its peers. Returns `None` if no honest replica would sign them:
-    /// they are too large or malformed, or are about the signer itself or a replica outside the committee.
+    /// they are too large or malformed, list a count of zero, or are about the signer itself or a replica
+    /// outside the committee.
     #[must_use]
     pub fn decode_totals(&self, size: CommitteeSize) -> Option<ConductCounts> {
         // The encoding is a length prefix and at most one entry for each replica and counter.
