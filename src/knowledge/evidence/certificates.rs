@@ -17,7 +17,8 @@ use quorate_types::{
 
 /// Returns whether the signer of a proposal had the right to propose, assuming that its certificates are
 /// valid. The signer must be the view's leader, and hold a quorum certificate or a timeout certificate of the
-/// previous view (HS-B2). Evidence of any other kind cannot dispute that right, so it gives `true`.
+/// previous view (HS-B2). Evidence that is of another kind, or cannot be decoded, does not dispute that
+/// right, so it gives `true`.
 #[must_use]
 pub fn is_proposer_entitled(evidence: &Evidence, committee: &Committee) -> bool {
     let Evidence::InvalidCertificate { offender, proposal, certificates } = evidence else { return true };

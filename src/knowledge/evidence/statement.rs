@@ -115,7 +115,8 @@ impl fmt::Display for StatementSlot {
 }
 
 /// Returns whether every report and conduct statement in the evidence is valid under these rules. Programs
-/// that support only older rules cannot decode newer ones.
+/// that support only older rules cannot decode newer ones. A statement whose kind cannot be read is skipped
+/// here.
 #[must_use]
 pub fn is_supported_by_rules(evidence: &Evidence, rules: Rules) -> bool {
     // The other kind of evidence holds only a proposal, which all rules support.
@@ -132,7 +133,8 @@ pub fn is_supported_by_rules(evidence: &Evidence, rules: Rules) -> bool {
 }
 
 /// Decodes a signed message. Returns what it was signed for, such as a view or a window, and the kind of
-/// offence that two different messages for that subject would prove.
+/// offence that two different messages for that subject would prove. Fails if the message is malformed, was
+/// signed for another committee, or cannot prove an offence.
 pub(super) fn classify_statement(
     signed: &SignedStatement,
     offender: ReplicaIndex,
