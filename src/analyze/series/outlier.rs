@@ -262,7 +262,7 @@ impl Outlier {
             self.distances.reserve_exact(MAX_DISTANCES);
         }
         self.distances.push_back(to_f32(distance));
-        // This sorts all distances, so it does not run for every sample.
+        // This reads all distances, so it does not run for every sample.
         if self.samples.is_multiple_of(RECOMPUTE_INTERVAL_SAMPLES) {
             self.update_usual_distance();
         }
@@ -271,17 +271,15 @@ impl Outlier {
 
     /// Recomputes the median and the usual distance of samples from the series' level (OUTLIER-2).
     fn update_usual_distance(&mut self) {
-        let mut sorted: Vec<f32> = self.distances.iter().copied().collect();
-        sorted.sort_unstable_by(f32::total_cmp);
-        let last = sorted.len() - 1;
-        let tail = sorted.len() / TAIL_DIVISOR;
-        let at = |index: usize| f64::from(sorted[index]);
-        let middle = at(last / 2);
-        // Returns the largest distance from the median, ignoring `trimmed` values at each end.
-        let spread = |trimmed: usize| (at(last - trimmed) - middle).max(middle - at(trimmed));
-        let trimmed_spread = spread(tail);
-        let full_spread = spread(0);
-        self.median_distance = middle;
+        let mut distances: Vec<f32> = self.distances.iter().copied().collect();
+        let last = distances.len() - 1;
+        let tail = distances.len() / TAIL_DIVISOR;
+        let [lowest, low, median, high, highest] =
+            values_at_ranks(&mut distances, [0, tail, last / 2, last - tail, last]).map(f64::from);
+        // A spread is the largest distance from the median. The trimmed one ignores the tail at each end.
+        let trimmed_spread = (high - median).max(median - low);
+        let full_spread = (highest - median).max(median - lowest);
+        self.median_distance = median;
         self.usual_distance = trimmed_spread.max(MIN_FRACTION_OF_LARGEST * full_spread);
         if self.counts_rare_events() {
             // OUTLIER-7: a single event must not be an outlier.
@@ -339,6 +337,21 @@ impl Outlier {
     }
 }
 
+/// Returns the values that sorting would put at the ascending `ranks`, and reorders `values`. Selecting a few
+/// ranks takes linear time, and a full sort would dominate the detector's cost.
+fn values_at_ranks<const N: usize>(values: &mut [f32], ranks: [usize; N]) -> [f32; N] {
+    // No value before this index is larger than one from it on, so the next selection can skip them.
+    let mut start = 0;
+    ranks.map(|rank| {
+        // A rank before `start` repeats the previous one, whose value is already in place.
+        if rank >= start {
+            values[start..].select_nth_unstable_by(rank - start, f32::total_cmp);
+            start = rank + 1;
+        }
+        values[rank]
+    })
+}
+
 /// Returns the hour of the day and the day number, in UTC.
 fn hour_and_day(at: UnixMillis) -> (usize, u32) {
     let hours = at.as_millis() / HOUR_MS;
@@ -352,4 +365,28 @@ fn hour_and_day(at: UnixMillis) -> (usize, u32) {
 )]
 const fn to_f32(value: f64) -> f32 {
     value as f32
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::values_at_ranks;
+
+    proptest! {
+        #[test]
+        fn selection_returns_the_same_bits_as_sorting(
+            mut values in prop::collection::vec(prop_oneof![any::<f32>(), Just(0.0), Just(-0.0)], 1..300),
+            picks in any::<[prop::sample::Index; 5]>(),
+        ) {
+            let mut ranks = picks.map(|pick| pick.index(values.len()));
+            ranks.sort_unstable();
+            let mut sorted = values.clone();
+            sorted.sort_by(f32::total_cmp);
+
+            let selected = values_at_ranks(&mut values, ranks);
+
+            prop_assert_eq!(selected.map(f32::to_bits), ranks.map(|rank| sorted[rank].to_bits()));
+        }
+    }
 }
