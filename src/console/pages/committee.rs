@@ -143,8 +143,7 @@ fn epochs(context: &Context) -> Html {
     /// An expiry from this time on (about the year 6400) is shown as "never".
     const FAR_FUTURE_MS: u64 = 1 << 47;
     const MAX_ROOTS: usize = 20;
-    let roots = Vec::from_iter(context.link.roots.iter());
-    let rows = html! { @for root in roots.iter().rev().take(MAX_ROOTS) { tr {
+    let rows = html! { @for root in context.link.roots.iter().take(MAX_ROOTS) { tr {
         td.number { (root.root().epoch) }
         td.number { (root.root().replicas.len()) }
         td.fit { (root.root().protocol.name()) @if root.root().recovery.is_some() { ", recovered" } }
