@@ -194,7 +194,8 @@ fn rows_compared_to(column: NameHash, operator: &BinaryOperator, value: &str) ->
     }
 }
 
-/// Returns the text of a literal, looking through parentheses, casts and one minus sign.
+/// Returns the text of a literal, looking through parentheses, casts and one minus sign. Returns `None`
+/// for a negated string, whose value depends on its type.
 fn constant_text(mut expression: &Expr) -> Option<String> {
     let mut sign = "";
     for _ in 0..MAX_DEPTH {
@@ -204,11 +205,12 @@ fn constant_text(mut expression: &Expr) -> Option<String> {
                 sign = "-";
                 expression = expr;
             }
-            Expr::TypedString(typed) => return typed.value.value.clone().into_string(),
+            Expr::TypedString(typed) if sign.is_empty() => return typed.value.value.clone().into_string(),
             Expr::Value(value) => {
                 return match &value.value {
                     Value::Number(digits, _) => Some(format!("{sign}{digits}")),
-                    other => other.clone().into_string(),
+                    other if sign.is_empty() => other.clone().into_string(),
+                    _ => None,
                 };
             }
             _ => return None,

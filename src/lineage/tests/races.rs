@@ -103,6 +103,7 @@ fn writes_that_replace_rows_race_unless_their_rows_are_certainly_disjoint() {
         ("k IN (1, 2)", "k BETWEEN 3 AND 9", ""),
         ("k IN (1, 3)", "k BETWEEN 3 AND 9", TWO_WRITERS_HAZARD),
         ("k = -1", "k = 1", ""),
+        ("k = -'1'::int", "k = -1", "possible two_writers"),
         ("k = 1", "k = '01'", TWO_WRITERS_HAZARD),
         ("k = 1 AND j = 1", "k = 1 AND j = 2", ""),
         ("k = 1 OR j = 1", "k = 2", TWO_WRITERS_HAZARD),
