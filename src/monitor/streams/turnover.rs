@@ -48,7 +48,7 @@ impl TurnoverFinder {
     /// Marks the series that may have been replaced in a deploy, and those that may have replaced them. The
     /// samples of one export are at most `spread` apart.
     pub(super) fn mark(
-        self,
+        mut self,
         index: &SeriesIndex,
         spread: Millis,
         summaries: &mut SeriesTable<SeriesSummary>,
@@ -60,18 +60,25 @@ impl TurnoverFinder {
             }
         };
         let release_copies = self.gauges_of_several_releases(index);
+
+        // Only a series that fell silent before another began can have been replaced. Most windows have none,
+        // and so skip the slow lookups by metric name.
+        let latest_start = self.new.iter().map(|(_, began)| *began).max().unwrap_or_default();
+        self.certain.retain(|(_, newest)| newest.plus(spread) < latest_start);
+        if self.certain.is_empty() {
+            self.new.clear();
+        }
+
         let mut latest_start_by_metric = BTreeMap::new();
         for (series, began) in &self.new {
             let latest = latest_start_by_metric.entry(metric_of(*series)).or_insert(*began);
             *latest = (*began).max(*latest);
         }
 
-        // A series that has been silent since another of its metric began may have been replaced. Most windows
-        // have no new series, and so skip this search.
-        let candidates = if self.new.is_empty() { &[] } else { self.certain.as_slice() };
+        // A series that has been silent since another of its metric began may have been replaced.
         // For each metric, the earliest time since which one of those series has been silent.
         let mut silent_since = BTreeMap::new();
-        for &(series, newest) in candidates {
+        for (series, newest) in self.certain {
             let last_export_end = newest.plus(spread);
             let latest_start = latest_start_by_metric.get(&metric_of(series));
             if latest_start.is_some_and(|start| *start > last_export_end) {
