@@ -159,7 +159,7 @@ tests:
               summary: "Policy failing has lost an input, so it cannot act: run `quorate why failing`"
               runbook_url: file:///usr/share/doc/quorate/docs/runbooks.md#quoratepolicyblind
 
-  - name: A party scrapes only its own replica, which sees r3 vanish and then the quorum; only the cause pages
+  - name: A party scrapes only its own replica, which sees r3 vanish and then the quorum; only the cause starts a new page
     interval: 1m
     input_series:
       - {series: 'quorate_committee_size{instance="r0"}', values: '4+0x40'}
@@ -187,7 +187,13 @@ tests:
             exp_annotations:
               summary: "Quorum lost: too few replicas are working, so no plan, stop or resume can take effect"
               runbook_url: file:///usr/share/doc/quorate/docs/runbooks.md#quoratequorumlost
-      - {alertname: QuorateQuorumAtRisk, eval_time: 15m, exp_alerts: []}
+      - alertname: QuorateQuorumAtRisk
+        eval_time: 15m
+        exp_alerts:
+          - exp_labels: {severity: page, replica: r3}
+            exp_annotations:
+              summary: "Replica r3 is down, and one more failure will stop the cluster"
+              runbook_url: file:///usr/share/doc/quorate/docs/runbooks.md#quoratequorumatrisk
       - {alertname: QuorateHeadsStale, eval_time: 15m, exp_alerts: []}
       - {alertname: QuorateSymptomUnanswered, eval_time: 15m, exp_alerts: []}
       - alertname: QuorateSymptomUnanswered
@@ -197,6 +203,70 @@ tests:
             exp_annotations:
               summary: "Policy backlog has a lasting symptom, and the loop cannot do more: run `quorate why backlog`"
               runbook_url: file:///usr/share/doc/quorate/docs/runbooks.md#quoratesymptomunanswered
+
+  - name: Alerts that fire before the quorum is lost at minute 10 continue without a gap, and one whose problem ends at minute 15 ends
+    interval: 1m
+    input_series:
+      - {series: 'quorate_committee_size{instance="r0"}', values: '4+0x40'}
+      - {series: 'quorate_committee_max_faults{instance="r0"}', values: '1+0x40'}
+      - {series: 'quorate_works{word="holding",instance="r0"}', values: '0+0x40'}
+      - {series: 'up{job="quorate",instance="r0"}', values: '1+0x40'}
+      - {series: 'up{job="quorate",instance="r1"}', values: '0+0x40'}
+      - {series: 'up{job="quorate",instance="r2"}', values: '0+0x40'}
+      - {series: 'up{job="quorate",instance="r3"}', values: '0+0x40'}
+      - {series: 'quorate_problem{kind="quorum_lost",severity="page",instance="r0"}', values: '_x10 1+0x9 stale'}
+      - {series: 'quorate_problem{kind="symptom",subject="a",severity="page",instance="r0"}', values: '1+0x40'}
+      - {series: 'quorate_problem{kind="unanswered",subject="b",severity="page",instance="r0"}', values: '1+0x40'}
+      - {series: 'quorate_problem{kind="policy_blind",subject="c",severity="page",instance="r0"}', values: '1+0x40'}
+      - {series: 'quorate_problem{kind="not_restored",subject="dag/a",severity="page",instance="r0"}', values: '1+0x40'}
+      - {series: 'quorate_problem{kind="untracked_pause",subject="dag/b",severity="page",instance="r0"}', values: '1+0x40'}
+      - {series: 'quorate_problem{kind="replica_down",subject="r3",severity="page",instance="r0"}', values: '1+0x40'}
+      - {series: 'quorate_problem{kind="stalled",severity="page",instance="r0"}', values: '_x8 1+0x32'}
+      - {series: 'quorate_problem{kind="threat",severity="page",instance="r0"}', values: '1+0x40'}
+      - {series: 'quorate_problem{kind="no_telemetry",severity="warning",instance="r0"}', values: '1+0x40'}
+      - {series: 'quorate_problem{kind="symptom",subject="ends",severity="page",instance="r0"}', values: '1+0x14 stale'}
+    promql_expr_test:
+      # The number of evaluations from minute 10 to minute 29 at which each alert fired.
+      - expr: sum by (alertname) (count_over_time(ALERTS{alertstate="firing",alertname!="QuorateReplicaDown"}[19m30s]))
+        eval_time: 29m
+        exp_samples:
+          - {labels: '{alertname="QuorateQuorumLost"}', value: 10}
+          - {labels: '{alertname="QuorateSymptom"}', value: 25}
+          - {labels: '{alertname="QuorateSymptomUnanswered"}', value: 20}
+          - {labels: '{alertname="QuoratePolicyBlind"}', value: 20}
+          - {labels: '{alertname="QuorateNotRestored"}', value: 20}
+          - {labels: '{alertname="QuorateUntrackedPause"}', value: 20}
+          - {labels: '{alertname="QuorateQuorumAtRisk"}', value: 20}
+          - {labels: '{alertname="QuorateHeadsStale"}', value: 20}
+          - {labels: '{alertname="QuorateThreatCritical"}', value: 20}
+          - {labels: '{alertname="QuorateTelemetryStopped"}', value: 20}
+          - {labels: '{alertname="QuorateTooFewAnswers"}', value: 20}
+
+  - name: While the quorum is lost, its consequences start no alert, even for a problem that has paged before
+    interval: 1m
+    input_series:
+      - {series: 'quorate_committee_size{instance="r0"}', values: '4+0x40'}
+      - {series: 'quorate_committee_max_faults{instance="r0"}', values: '1+0x40'}
+      - {series: 'quorate_works{word="holding",instance="r0"}', values: '0+0x40'}
+      - {series: 'up{job="quorate",instance="r0"}', values: '1+0x40'}
+      - {series: 'up{job="quorate",instance="r1"}', values: '0+0x40'}
+      - {series: 'up{job="quorate",instance="r2"}', values: '0+0x40'}
+      - {series: 'up{job="quorate",instance="r3"}', values: '0+0x40'}
+      - {series: 'quorate_problem{kind="quorum_lost",severity="page",instance="r0"}', values: '_x4 1+0x36'}
+      - {series: 'quorate_problem{kind="symptom",subject="a",severity="page",instance="r0"}', values: '1 stale _x2 1+0x36'}
+      - {series: 'quorate_problem{kind="unanswered",subject="b",severity="page",instance="r0"}', values: '_x4 1+0x36'}
+      - {series: 'quorate_problem{kind="policy_blind",subject="c",severity="page",instance="r0"}', values: '_x4 1+0x36'}
+      - {series: 'quorate_problem{kind="not_restored",subject="dag/a",severity="page",instance="r0"}', values: '_x4 1+0x36'}
+      - {series: 'quorate_problem{kind="untracked_pause",subject="dag/b",severity="page",instance="r0"}', values: '_x4 1+0x36'}
+      - {series: 'quorate_problem{kind="replica_down",subject="r3",severity="page",instance="r0"}', values: '_x4 1+0x36'}
+      - {series: 'quorate_problem{kind="stalled",severity="page",instance="r0"}', values: '_x4 1+0x36'}
+      - {series: 'quorate_problem{kind="threat",severity="page",instance="r0"}', values: '_x4 1+0x36'}
+      - {series: 'quorate_problem{kind="no_telemetry",severity="warning",instance="r0"}', values: '_x4 1+0x36'}
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertname!="QuorateReplicaDown"})
+        eval_time: 20m
+        exp_samples:
+          - {labels: '{alertname="QuorateQuorumLost"}', value: 1}
 
   - name: A single replica restarts at minute 5, and vanishes with its scrape target at minute 20
     interval: 1m
@@ -274,7 +344,13 @@ tests:
               summary: "No window closes or no head is certified although a quorum is connected: agents get no new plans"
               runbook_url: file:///usr/share/doc/quorate/docs/runbooks.md#quorateheadsstale
       - {alertname: QuorateTimeAhead, eval_time: 5m, exp_alerts: []}
-      - {alertname: QuorateHeadsStale, eval_time: 15m, exp_alerts: []}
+      - alertname: QuorateHeadsStale
+        eval_time: 15m
+        exp_alerts:
+          - exp_labels: {severity: page}
+            exp_annotations:
+              summary: "No window closes or no head is certified although a quorum is connected: agents get no new plans"
+              runbook_url: file:///usr/share/doc/quorate/docs/runbooks.md#quorateheadsstale
       - alertname: QuorateTimeAhead
         eval_time: 15m
         exp_alerts:

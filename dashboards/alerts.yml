@@ -37,9 +37,20 @@ groups:
           or max by (kind, subject) (quorate:paging{kind=~"symptom|unanswered|policy_.*|pause_cap|not_restored|untracked_pause"})
             and on () max_over_time(quorate:no_answer[90s])
 
-      # While the loop is stopped, only the cause pages. Its consequences end a few windows after it.
+      # The reasons why the loop is stopped. Their consequences end a few windows after them.
       - record: quorate:stopped
         expr: max by (kind) (max_over_time(quorate:paging{kind=~"quorum_lost|time_ahead|stalled"}[1m]))
+
+      # While the loop is stopped, its consequences start no new alert. An alert that already fires continues, because ending it would report a
+      # recovery. The rule's own previous result shows which those are.
+      - record: quorate:started_paging
+        expr: |
+          quorate:paging and quorate:started_paging
+          or quorate:paging unless (
+            quorate:paging{kind="replica_down"} and on () quorate:stopped{kind="quorum_lost"}
+            or quorate:paging{kind=~"stalled|threat"} and on () quorate:stopped{kind!="stalled"}
+            or quorate:paging{kind=~"symptom|unanswered|policy_blind|not_restored|untracked_pause"} and on () quorate:stopped
+          )
 
       - alert: QuorateQuorumLost
         expr: max(quorate:paging{kind="quorum_lost"})
@@ -64,7 +75,7 @@ groups:
       - alert: QuorateTooFewAnswers
         expr: |
           count(count by (instance) (quorate_works)) < 2 * quorate:max_faults + 1 < scalar(count(up{job="quorate"}))
-          unless on () quorate:stopped{kind="quorum_lost"}
+          unless on () (quorate:stopped{kind="quorum_lost"} unless on () ALERTS{alertname="QuorateTooFewAnswers",alertstate="firing"})
         for: 5m
         labels:
           severity: page
@@ -73,9 +84,7 @@ groups:
           runbook_url: '{{ or $externalLabels.runbook_base "file:///usr/share/doc/quorate/docs" }}/runbooks.md#quoratetoofewanswers'
 
       - alert: QuorateQuorumAtRisk
-        expr: |
-          max by (replica) (label_replace(quorate:paging{kind="replica_down"}, "replica", "$1", "subject", "(.*)"))
-          unless on () quorate:stopped{kind="quorum_lost"}
+        expr: max by (replica) (label_replace(quorate:started_paging{kind="replica_down"}, "replica", "$1", "subject", "(.*)"))
         labels:
           severity: page
         annotations:
@@ -91,7 +100,7 @@ groups:
           runbook_url: '{{ or $externalLabels.runbook_base "file:///usr/share/doc/quorate/docs" }}/runbooks.md#quoratetimeahead'
 
       - alert: QuorateHeadsStale
-        expr: max(quorate:paging{kind="stalled"}) unless on () quorate:stopped{kind!="stalled"}
+        expr: max(quorate:started_paging{kind="stalled"})
         labels:
           severity: page
         annotations:
@@ -101,8 +110,7 @@ groups:
       # A template is one alert, however many of its instances have the problem.
       - alert: QuorateSymptomUnanswered
         expr: |
-          max by (policy) (label_replace(quorate:paging{kind="unanswered"}, "policy", "$1", "subject", "(.*)"))
-          unless on () quorate:stopped
+          max by (policy) (label_replace(quorate:started_paging{kind="unanswered"}, "policy", "$1", "subject", "(.*)"))
           unless on (policy) max by (policy) (label_replace(quorate:paging{kind="policy_halted"}, "policy", "$1", "subject", "(.*)"))
         labels:
           severity: page
@@ -111,9 +119,7 @@ groups:
           runbook_url: '{{ or $externalLabels.runbook_base "file:///usr/share/doc/quorate/docs" }}/runbooks.md#quoratesymptomunanswered'
 
       - alert: QuoratePolicyBlind
-        expr: |
-          max by (policy) (label_replace(quorate:paging{kind="policy_blind"}, "policy", "$1", "subject", "(.*)"))
-          unless on () quorate:stopped
+        expr: max by (policy) (label_replace(quorate:started_paging{kind="policy_blind"}, "policy", "$1", "subject", "(.*)"))
         labels:
           severity: page
         annotations:
@@ -187,7 +193,7 @@ groups:
           runbook_url: '{{ or $externalLabels.runbook_base "file:///usr/share/doc/quorate/docs" }}/runbooks.md#quorateremovalproposed'
 
       - alert: QuorateThreatCritical
-        expr: max(quorate:paging{kind="threat"}) unless on () quorate:stopped{kind!="stalled"}
+        expr: max(quorate:started_paging{kind="threat"})
         labels:
           severity: page
         annotations:
@@ -214,7 +220,9 @@ groups:
 
       # QuoratePolicyBlind pages for the policies that would act.
       - alert: QuorateTelemetryStopped
-        expr: max(quorate:problem{kind="no_telemetry"}) unless on () quorate:stopped
+        expr: |
+          max(quorate:problem{kind="no_telemetry"})
+          unless on () (quorate:stopped unless on () ALERTS{alertname="QuorateTelemetryStopped",alertstate="firing"})
         for: 5m
         labels:
           severity: ticket
@@ -322,8 +330,7 @@ groups:
       # Each instance of a template is an alert of its own, unless the template is at its cap on paused targets.
       - alert: QuorateSymptom
         expr: |
-          max by (policy) (label_replace(quorate:paging{kind="symptom"}, "policy", "$1", "subject", "(.*)"))
-          unless on () quorate:stopped
+          max by (policy) (label_replace(quorate:started_paging{kind="symptom"}, "policy", "$1", "subject", "(.*)"))
           unless on (policy) max by (policy) (label_replace(quorate:paging{kind="pause_cap"}, "policy", "$1", "subject", "(.*)"))
         labels:
           severity: page
@@ -332,9 +339,7 @@ groups:
           runbook_url: '{{ or $externalLabels.runbook_base "file:///usr/share/doc/quorate/docs" }}/runbooks.md#quoratesymptom'
 
       - alert: QuorateNotRestored
-        expr: |
-          max by (target) (label_replace(quorate:paging{kind="not_restored"}, "target", "$1", "subject", "(.*)"))
-          unless on () quorate:stopped
+        expr: max by (target) (label_replace(quorate:started_paging{kind="not_restored"}, "target", "$1", "subject", "(.*)"))
         labels:
           severity: page
         annotations:
@@ -342,9 +347,7 @@ groups:
           runbook_url: '{{ or $externalLabels.runbook_base "file:///usr/share/doc/quorate/docs" }}/runbooks.md#quoratenotrestored'
 
       - alert: QuorateUntrackedPause
-        expr: |
-          max by (target) (label_replace(quorate:paging{kind="untracked_pause"}, "target", "$1", "subject", "(.*)"))
-          unless on () quorate:stopped
+        expr: max by (target) (label_replace(quorate:started_paging{kind="untracked_pause"}, "target", "$1", "subject", "(.*)"))
         labels:
           severity: page
         annotations:
