@@ -280,16 +280,43 @@ fn a_gauge_that_is_exported_less_often_than_the_cooldown_causes_one_plan_for_eac
 import json, sys
 for number, line in enumerate(sys.stdin, 1):
     sample = {"source": "tank", "name": "tank.level", "kind": "gauge", "value": 500, "attributes": {"tank": "north"}}
-    samples = [sample] * (number % 60 == 0)
+    samples = [sample] * (number % 60 == 0) + [{"source": "tank", "name": "tank.alarm", "kind": "gauge", "value": 0}]
     print(json.dumps({"v": 1, "now_ms": json.loads(line)["now_ms"], "samples": samples, "done": number == 170}), flush=True)
 '"#;
-    let lines = stdout_json_lines(&backtest(DRAIN_POLICY, plant, &[]));
-    let events =
-        Vec::from_iter(lines.iter().filter(|line| line["event"] == "plan" || line["event"] == "veto"));
-    assert_eq!(Vec::from_iter(events.iter().map(|line| &line["event"])), ["plan", "veto", "plan"]);
-    let reason = events[1]["text"].as_str().expect("a veto has a reason");
-    assert!(reason.contains("the gauge has no sample since the target changed"), "{reason}");
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let expression = directory.path().join("expression.toml");
+    std::fs::write(&expression, EXPRESSION_ON_TWO_GAUGES).expect("the directory is writable");
+    // The expression's `<` is undecided for the first 90 s, so its first plan comes just before the second sample.
+    let expression = expression.to_str().expect("it is text");
+    for (policy, expected) in
+        [(DRAIN_POLICY, ["plan", "veto", "plan"]), (expression, ["plan", "plan", "veto"])]
+    {
+        let lines = stdout_json_lines(&backtest(policy, plant, &[]));
+        let events =
+            Vec::from_iter(lines.iter().filter(|line| line["event"] == "plan" || line["event"] == "veto"));
+        let kinds = Vec::from_iter(events.iter().map(|line| &line["event"]));
+        assert_eq!(kinds, expected, "{policy}");
+        let veto = events.iter().find(|line| line["event"] == "veto").expect("there is one");
+        let reason = veto["text"].as_str().expect("a veto has a reason");
+        assert!(reason.contains("the gauge has no sample since the target changed"), "{reason}");
+    }
 }
+
+/// A policy whose first input is exported every second, and whose second one shows the symptom.
+const EXPRESSION_ON_TWO_GAUGES: &str = r#"
+[[target]]
+id = "pumps"
+pool = { initial = 1, min = 1, max = 10, max_step = 2 }
+cooldown = "20s"
+plans_per_hour = 120
+
+[[policy]]
+name = "tank-fills"
+when = { expr = "alarm < 1 && level > 300" }
+inputs.alarm = { source = "tank", name = "tank.alarm", statistic = "last" }
+inputs.level = { source = "tank", name = "tank.level", statistic = "last" }
+then = { target = "pumps", add_slots = 2, cooldown = "20s", risk = "low", mode = "act", if_worse = "keep" }
+"#;
 
 #[test]
 fn a_simulation_that_ignores_its_input_is_killed_with_its_child_processes() {

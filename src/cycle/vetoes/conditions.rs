@@ -10,7 +10,7 @@ use quorate_documents::{
     finding::{Finding, Symptom},
     genesis::Genesis,
     plan::{DesiredState, PlanReason},
-    policy::{ActionKind, Condition, JobSeries, Policy, Selector, Statistic},
+    policy::{ActionKind, Condition, Indicator, JobSeries, Policy, Selector, Statistic},
     reading::IndicatorReading,
     root::RECOVERY_SEQUENCE_OFFSET,
 };
@@ -156,7 +156,11 @@ impl<'a> VetoCheck<'a> {
     /// still shows the old backlog, and would add workers a second time.
     fn stale_evidence(&self, change: Change<'_>, policy: &Policy, index: usize) -> Option<Veto> {
         // A retry or a notification does not change what a gauge shows.
-        if !is_threshold_on_gauge(policy) || !change.to.is_persistent() {
+        if !change.to.is_persistent() {
+            return None;
+        }
+        // A policy on a counter has the fold's own rule for events that it has answered (FOLD-S6).
+        if !compares_gauges(policy) && !policy.condition.watches_silence() {
             return None;
         }
         let view = self.state.target_view(index)?;
@@ -169,6 +173,9 @@ impl<'a> VetoCheck<'a> {
             // A person resumed the target despite this symptom, and must not be overruled for the same symptom.
             return Some(Veto::ResumedByPerson { at });
         }
+        if policy.condition.watches_silence() {
+            return None; // Its symptom is that no sample arrives.
+        }
         // A plan that needs approval is applied long after it was logged, so use the agent's observation if
         // later.
         let by_plan =
@@ -180,10 +187,29 @@ impl<'a> VetoCheck<'a> {
 
     /// Returns the veto for a policy whose newest sample may be from before its target was changed.
     fn stale_sample(&self, policy: &Policy, changed_at: UnixMillis) -> Option<Veto> {
-        let sampled_until = self.state.last_sampled(self.genesis.policy_index(&policy.name)?)?;
+        let index = self.genesis.policy_index(&policy.name)?;
+        // Any input may be the one that shows the symptom, so the least recently sampled one counts.
+        let inputs = self.deciding_inputs(policy, index).into_iter();
+        let sampled_until = inputs.filter_map(|input| self.state.last_sampled(input)).min()?;
         // The sample may be from any time in its window.
         let sampled_from = sampled_until.minus(self.genesis.parameters.window);
         (sampled_from < changed_at).then_some(Veto::StaleSample { changed_at })
+    }
+
+    /// Returns the positions in `Genesis::indicators` of the inputs that decide the policy at `index`. An
+    /// expression can be true while one of its inputs has no value, and must not wait for that one.
+    fn deciding_inputs(&self, policy: &Policy, index: usize) -> Vec<usize> {
+        let Condition::Expression { others, .. } = &policy.condition else { return vec![index] };
+        // The main inputs of all policies come first, and then their additional ones in the same order.
+        let additional_count = |policy: &Policy| policy.condition.additional_indicators().len();
+        let of_earlier_policies: usize = self.genesis.policies[..index].iter().map(additional_count).sum();
+        let first_additional = self.genesis.policies.len() + of_earlier_policies;
+        let mut inputs = vec![index];
+        inputs.extend(first_additional..first_additional + others.len());
+        inputs.retain(|input| {
+            self.snapshot.readings.get(*input).is_some_and(|reading| reading.value().is_some())
+        });
+        inputs
     }
 
     /// Returns the veto for a scaling policy (a goal) that would grow its pool only because its `completions`
@@ -324,9 +350,18 @@ pub fn is_remedy(policy: &Policy) -> bool {
 #[must_use]
 pub fn is_threshold_on_gauge(policy: &Policy) -> bool {
     matches!(policy.condition, Condition::Threshold { .. })
-        && matches!(
-            policy.indicator.statistic,
-            Statistic::Last | Statistic::Min | Statistic::Max | Statistic::Mean
-        )
+        && is_level(&policy.indicator)
         && policy.calendar_condition().is_none()
+}
+
+/// Returns whether the policy is a threshold on a level, or an expression that reads only levels.
+fn compares_gauges(policy: &Policy) -> bool {
+    let Condition::Expression { others, .. } = &policy.condition else {
+        return is_threshold_on_gauge(policy);
+    };
+    is_level(&policy.indicator) && others.iter().all(is_level)
+}
+
+const fn is_level(indicator: &Indicator) -> bool {
+    matches!(indicator.statistic, Statistic::Last | Statistic::Min | Statistic::Max | Statistic::Mean)
 }

@@ -33,6 +33,21 @@ switch = { initially = "running" }
 cooldown = "2s"
 plans_per_hour = 60
 """
+EXPRESSION_AND_SILENCE = """
+[[policy]]
+name = "errors"
+when = { expr = "a > 50 && c < 50" }
+inputs.a = { source = "app", name = "a", statistic = "last" }
+inputs.c = { source = "app", name = "c", statistic = "last" }
+then = { target = "airflow/dag/a", pause = true, risk = "low", mode = "act", cooldown = "2s" }
+
+[[policy]]
+name = "silent"
+series = { source = "app", name = "b" }
+statistic = "last"
+when = { absent = "15s" }
+then = { target = "airflow/dag/b", pause = true, risk = "low", mode = "act", cooldown = "2s" }
+"""
 
 
 def pause_policy(name="errors", mode="act", cooldown="2s"):
@@ -268,6 +283,17 @@ class Replica(Situation):
 
         self.cluster.wait_until(lambda: "a person resumed" in str(pages()), "a page with the reason")
         self.assertEqual(self.airflow.writes, ["a"])
+
+    def test_neither_an_expression_nor_a_silence_undoes_a_persons_resume(self):
+        self.start(EXPRESSION_AND_SILENCE, longest_hold="20s")
+        self.cluster.gauges["a"] = BAD
+        self.wait_for_output("applied", "history", "--target=airflow/dag/a")
+        del self.cluster.gauges["b"]
+        self.wait_for_output("applied", "history", "--target=airflow/dag/b")
+        for dag, policy in (("a", "errors"), ("b", "silent")):
+            self.airflow.set_by_hand(dag, is_paused=False)
+            self.wait_for_output("vetoed, because a person resumed the target at", "why", policy)
+        self.assertEqual(self.airflow.writes, ["a", "b"])
 
     def test_a_cap_that_a_proposer_has_filled_pages_for_the_template(self):
         cluster = self.cluster
