@@ -193,3 +193,13 @@ fn a_series_that_ended_during_an_outage_of_the_relay_ends_its_page() {
     pages.run(30, &[other]);
     assert_eq!(pages.endings.first(), Some(&Ending::Removed));
 }
+
+#[test]
+fn a_series_that_some_scrapes_omit_pages_once() {
+    let mut pages = Pages::new("depth", "last");
+    for _ in 0..20 {
+        pages.run(3, &[BUSY]).run(1, &[("busy", &[("up", 1), ("depth", STALE)])]);
+    }
+    assert!(pages.paged.contains("policy/backlog"), "{:?}", pages.paged);
+    assert_eq!(pages.endings, []);
+}

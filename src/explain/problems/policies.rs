@@ -263,13 +263,19 @@ impl Review<'_> {
         } else {
             gone()
         };
-        let no_data = Fault::new(ProblemKind::NoData, policy.subject(), "its sender has ended the series");
-        [symptom, gone(), Observation::of(Input::Gone, no_data).ending_as(Ending::Removed)]
+        [symptom, gone(), ended_series_note(policy)]
     }
 
     fn age(self, health: Health) -> Millis {
         self.now.since(health.since().unwrap_or(self.now))
     }
+}
+
+/// Returns the observation for the missing-data page of a policy whose sender has ended its series. That is
+/// listed, but does not page.
+pub(super) fn ended_series_note(policy: &PolicyReview<'_>) -> Observation {
+    let no_data = Fault::new(ProblemKind::NoData, policy.subject(), "its sender has ended the series");
+    Observation::of(Input::Gone, no_data).ending_as(Ending::Removed)
 }
 
 const fn shows_symptom(evidence: Evidence) -> bool {

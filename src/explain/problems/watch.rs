@@ -15,7 +15,7 @@ use super::{
     list_problems,
     loop_faults::{Progress, state_faults},
     patterns::{MissingTargets, excuse_leaving_members, find_missing_targets, missing_target_faults},
-    policies::Review,
+    policies::{Review, ended_series_note},
     proposals::overdue_rollbacks,
     restarts::Starts,
     tracker::{Observation, Tracker},
@@ -51,8 +51,8 @@ pub struct PagingMemory {
     pub(super) faults: Tracker,
     /// Whether the readings of each policy that acts or pages show its symptom.
     pub(super) readings: BTreeMap<String, Health>,
-    /// The policies that lack a value because a sender has ended its series.
-    ended: BTreeSet<String>,
+    /// The policies that lack a value because a sender has ended its series, each with the time since when.
+    ended_at: BTreeMap<String, UnixMillis>,
     /// The sources that export periodically, so that one that does not return after a restart is missed.
     pub(super) steady_sources: Vec<SourceId>,
     starts: Starts,
@@ -250,7 +250,7 @@ impl ProblemWatch {
         self.inputs.record_repeated_gaps(with_gaps);
         // Drop the state of removed policies.
         self.memory.readings.retain(|name, _| genesis.policy(name).is_some());
-        self.memory.ended.retain(|name| genesis.policy(name).is_some());
+        self.memory.ended_at.retain(|name, _| genesis.policy(name).is_some());
         // A template that has paused as many targets as it may gets one page for all of them.
         let caps = join_capped_pages(&mut self.memory.faults, cycle);
         self.notes.extend(caps.into_iter().map(|fault| (fault.problem.key(), fault)));
@@ -456,10 +456,14 @@ impl PagingMemory {
     ) -> Vec<Fault> {
         let keys = POLICY_KINDS.map(|kind| kind.about(Subject::Policy(name.to_owned())));
         // An expression can be true without the input that has ended.
-        let has_ended = self.update_ended(name, policy) && !policy.is_true_expression();
-        let readings = self.update_readings(name, policy, has_ended, review);
+        let ended_at = self.update_ended(name, policy, review.now);
+        let ended_at = if policy.is_true_expression() { None } else { ended_at };
+        // Prometheus also ends a series that only one scrape omits. So an ended series is missing data at
+        // first, which ends no page and keeps the age of the symptom.
+        let is_removed = ended_at.is_some_and(|at| review.now.since(at) >= review.parameters.longest_hold);
+        let readings = self.update_readings(name, policy, is_removed, review);
         // One observation for each of `keys`, in the same order.
-        let observations = if has_ended {
+        let observations = if is_removed {
             review.ended(policy)
         } else {
             let [_, answer_health, data_health] = keys.each_ref().map(|key| self.faults.health(key));
@@ -467,6 +471,7 @@ impl PagingMemory {
             // A possible burst of events pages at once, as blindness.
             let data = match burst {
                 Some(burst) => Observation::of(super::policies::PAGE_NOW, burst.clone()),
+                None if ended_at.is_some() => ended_series_note(policy),
                 None => review.judge_missing_data_page(policy, data_health),
             };
             [
@@ -487,28 +492,29 @@ impl PagingMemory {
         notes
     }
 
-    /// Returns whether the sender has ended the policy's series, and stores that, because the monitor forgets it soon.
-    fn update_ended(&mut self, name: &str, policy: &PolicyReview<'_>) -> bool {
-        let had_ended = self.ended.remove(name);
-        let has_ended = policy.has_ended(had_ended);
-        if has_ended {
-            self.ended.insert(name.to_owned());
+    /// Returns since when the sender has ended the policy's series, if it has. That is stored, because the monitor
+    /// forgets it soon.
+    fn update_ended(&mut self, name: &str, policy: &PolicyReview<'_>, now: UnixMillis) -> Option<UnixMillis> {
+        let before = self.ended_at.remove(name);
+        let ended_at = policy.has_ended(before.is_some()).then_some(before.unwrap_or(now));
+        if let Some(at) = ended_at {
+            self.ended_at.insert(name.to_owned(), at);
         }
-        self.faults.has_changed |= has_ended != had_ended;
-        has_ended
+        self.faults.has_changed |= ended_at != before;
+        ended_at
     }
 
-    /// Updates and returns the health of a policy's readings. They count as healthy if its series `has_ended`, or
+    /// Updates and returns the health of a policy's readings. They count as healthy if its series `is_removed`, or
     /// the policy neither acts nor pages.
     fn update_readings(
         &mut self,
         name: &str,
         policy: &PolicyReview<'_>,
-        has_ended: bool,
+        is_removed: bool,
         review: Review<'_>,
     ) -> Health {
         let before = self.readings.remove(name).unwrap_or_default();
-        let is_followed = !has_ended && (policy.has_action() || policy.would_page());
+        let is_followed = !is_removed && (policy.has_action() || policy.would_page());
         let readings =
             if is_followed { review.readings_after(before, policy.evidence) } else { Health::Healthy };
         if readings != Health::Healthy {
