@@ -79,7 +79,7 @@ pub(super) struct Failures {
 /// requests that failed just before the server reported its `status`.
 ///
 /// For example, Prometheus stops at 10:00 and starts again at 10:02. A query with `[5m]` then covers the gap
-/// until 10:07, which is the result.
+/// until 10:07, which is the result. So may a recording rule, whose range is not in the query.
 pub(super) fn unreliable_until(
     expression: &str,
     status: ServerStatus,
@@ -98,11 +98,10 @@ pub(super) fn unreliable_until(
     let Some(started_at) = status.started_at.or(repeated.map(|failures| failures.last)) else {
         return after_failures;
     };
-    // The server's previous process took its last sample before this time.
-    let stopped_by = failures.map_or(started_at, |failures| failures.first.min(started_at));
-    // A restart also leaves a gap. And a series that ended during it is still returned for one lookback, so a
-    // sum includes both that series and its successor.
-    let after_restart = started_at.plus(range).max(stopped_by.plus(lookback));
+    // A restart also leaves a gap, and the query's text does not show how far back a recording rule or an
+    // `offset` reads. One lookback covers the usual five minutes. It also covers a series that ended during
+    // the gap, which the server returns beside its successor for that long.
+    let after_restart = started_at.plus(range.max(lookback));
     after_failures.max(after_restart)
 }
 
@@ -140,12 +139,13 @@ mod tests {
     fn results_are_unreliable_for_the_range_and_after_a_restart_for_the_lookback() {
         let time = |seconds: u64| UnixMillis::new(seconds * 1_000);
         for (case, expression, started_at, failures, expected) in [
-            ("a short restart", "sum(x)", Some(1_100), Some((1_000, 1_090)), 1_300),
-            ("a restart within one failure", "sum(x)", Some(1_005), Some((1_000, 1_000)), 1_300),
-            ("a long restart", "rate(x[2m])", Some(1_600), Some((1_000, 1_590)), 1_720),
+            ("a short restart", "sum(x)", Some(1_100), Some((1_000, 1_090)), 1_400),
+            ("a restart within one failure", "sum(x)", Some(1_005), Some((1_000, 1_000)), 1_305),
+            ("a long restart", "rate(x[2m])", Some(1_600), Some((1_000, 1_590)), 1_900),
+            ("a recording rule", "job:x:rate5m", Some(1_250), Some((1_000, 1_240)), 1_550),
             ("a restart before the watcher's start", "sum(x)", Some(1_100), None, 1_400),
             ("failures without a restart", "rate(x[2m])", Some(0), Some((1_000, 1_090)), 1_210),
-            ("failures of a server without a status", "sum(x)", None, Some((1_000, 1_090)), 1_300),
+            ("failures of a server without a status", "sum(x)", None, Some((1_000, 1_090)), 1_390),
             ("one failure of such a server", "rate(x[2m])", None, Some((1_000, 1_000)), 0),
         ] {
             let status = ServerStatus { started_at: started_at.map(time), ..ServerStatus::default() };
