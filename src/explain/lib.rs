@@ -11,6 +11,7 @@ mod explanation;
 mod history;
 mod holds;
 pub mod problems;
+pub mod proposals;
 mod recorder;
 pub mod remedies;
 pub mod text;

@@ -4,6 +4,7 @@ use serde::Serialize;
 use std::fmt;
 
 use quorate_api::proposals::ProposalStatus;
+use quorate_explain::proposals::{describe_proposal, is_outcome_unknown};
 use quorate_knowledge::proposal::ProposalState;
 use quorate_types::Utc;
 
@@ -18,7 +19,7 @@ pub(crate) struct ProposalEvent<'a> {
 impl fmt::Display for ProposalEvent<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let ProposalStatus { proposal, delay } = self.status;
-        write!(f, "{proposal}\n  change     {}", proposal.change)?;
+        write!(f, "{}\n  change     {}", describe_proposal(proposal), proposal.change)?;
         // The reason is quoted, because its author could make it look like this program's own words.
         write!(
             f,
@@ -50,6 +51,10 @@ impl fmt::Display for ProposalEvent<'_> {
             write!(f, "\n  next: an approver runs `quorate proposal approve {id:.12}`")?;
         } else if matches!(proposal.state, ProposalState::Holding { .. }) {
             write!(f, "\n  `quorate proposal release {id:.12}` ends the hold early")?;
+        } else if is_outcome_unknown(&proposal.state) {
+            f.write_str(
+                "\n  next: check the target in its engine; a late receipt can still confirm the change",
+            )?;
         }
         Ok(())
     }

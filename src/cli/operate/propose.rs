@@ -20,6 +20,7 @@ use quorate_api::{
 };
 use quorate_client::{OperatorSession, answers::with_query, operator::parse_hold_duration};
 use quorate_documents::plan::DesiredState;
+use quorate_explain::proposals::{describe_proposal, is_outcome_unknown};
 use quorate_knowledge::{
     operator_request::OperatorAction,
     proposal::{ProposalAction, ProposalState, ProposedChange},
@@ -211,7 +212,7 @@ fn progress(ProposalStatus { proposal, .. }: &ProposalStatus) -> (bool, usize, b
 /// Prints the proposal's progress until its outcome is known, or it waits for approval and `wait` is not set.
 ///
 /// If its status does not change within `--timeout`, the result is degraded if it waits for approval, and
-/// otherwise an error.
+/// otherwise an error. A plan that gets no receipt is an error too, because it may have been applied.
 async fn follow(
     session: &OperatorSession,
     target: &TargetId,
@@ -221,13 +222,18 @@ async fn follow(
 ) -> Result<ExitCode, Failure> {
     let mut status = session.replicas.await_proposal((target, id), accept_any).await?;
     loop {
+        if is_outcome_unknown(&status.proposal.state) {
+            output.event(&ProposalEvent { status: &status })?;
+            return Err(Failure::operation_error(anyhow!("it is unknown whether the change was applied"))
+                .with_hint(format!("check {target} in its engine before you propose the change again")));
+        }
         if let Some(final_code) = final_exit_code(&status, wait) {
             output.event(&ProposalEvent { status: &status })?;
             return Ok(final_code);
         }
 
         let delay = status.delay.as_ref().map_or_else(String::new, |delay| format!(": {delay}"));
-        output.human_line(format_args!("{}{delay}", status.proposal))?;
+        output.human_line(format_args!("{}{delay}", describe_proposal(&status.proposal)))?;
         // A replica that is behind still has an earlier status, which must not count as a change.
         let is_newer = |newer: &ProposalStatus| *newer != status && progress(newer) >= progress(&status);
         if let Ok(newer) = session.replicas.await_proposal((target, id), is_newer).await {

@@ -27,6 +27,7 @@ use quorate_documents::policy::{Policy, Target};
 use quorate_explain::{
     Explanation, PolicyThresholds, Step, StepState,
     problems::Subject,
+    proposals::describe_proposal,
     text::{describe_limits, describe_stop_details, format_date, format_duration},
 };
 use quorate_html::{Tone, badge, date};
@@ -185,7 +186,7 @@ fn restrictions(loaded: Loaded<'_>, row: &TargetStatus) -> Html {
                 (describe_stop_details(stop.until_ms, stop.reason.as_deref()))
             }))
         }
-        @for proposal in proposals { (notice(Tone::Active, &html! { (proposal) " (" (proposal.change) ")" })) }
+        @for proposal in proposals { (notice(Tone::Active, &html! { (describe_proposal(proposal)) " (" (proposal.change) ")" })) }
     }
 }
 

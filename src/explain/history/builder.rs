@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use super::{HistoryEntry, HistoryKind};
 use crate::{
     evaluation::Evaluation,
+    proposals::describe_state,
     text::{describe_change, describe_selector, describe_symptom, format_count, format_date},
 };
 use quorate_cycle::VetoedChange;
@@ -445,7 +446,7 @@ impl HistoryBuilder<'_> {
                 let entry = self.add(
                     HistoryKind::Proposal,
                     &proposal.label(),
-                    &format!("{} ({})", proposal.describe_state(), proposal.change),
+                    &format!("{} ({})", describe_state(proposal), proposal.change),
                 );
                 entry.digest = Some(proposal.id);
                 entry.outcome = Some(<&str>::from(&proposal.state).to_owned());

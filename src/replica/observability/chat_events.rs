@@ -7,6 +7,7 @@ use quorate_explain::{
     HistoryEntry, HistoryKind,
     problems::{Subject, labels},
 };
+use quorate_knowledge::fold::Withdrawal;
 use quorate_paging::Event;
 use quorate_types::{Millis, TargetId, UnixMillis};
 
@@ -58,6 +59,10 @@ fn title_and_command(entry: &HistoryEntry) -> Option<(&'static str, String)> {
         (HistoryKind::Plan, "rollback") => ("Rolling back", history()),
         (HistoryKind::Receipt, "applied") => ("Applied", history()),
         (HistoryKind::Receipt, "reverted") => ("Rolled back", history()),
+        // An agent may have applied the plan, and then have lost its engine or died.
+        (HistoryKind::Target, "withdrawn") if entry.why == Some(Withdrawal::Unanswered.to_string()) => {
+            ("Outcome unknown", history())
+        }
         (HistoryKind::Receipt, "refused" | "partial") | (HistoryKind::Target, "withdrawn") => {
             ("Failed", history())
         }

@@ -79,6 +79,8 @@ class Engine(Airflow):
         self.writes = []
         # The status for requests whose method and path start with the key.
         self.errors = {}
+        # The errors that start with the next write, which itself succeeds.
+        self.errors_after_write = {}
 
     def export(self):
         """Sends no metrics, because the deployment sends the gauges."""
@@ -104,6 +106,7 @@ class EngineHandler(Handler):
         dag = url.path.rpartition("/")[2]
         engine.audit_log[dag] = json.dumps(query)
         engine.writes.append(dag)
+        engine.errors |= engine.errors_after_write
         return super().answer()
 
 
@@ -365,6 +368,18 @@ class Commands(Situation):
         self.start_agent("agent", "data/agent/agent.key", self.airflow)
         self.assertEqual(command.wait(120), 0, cluster.log("command"))
         self.assertTrue(self.airflow.is_paused("a"))
+
+    def test_a_proposal_without_a_receipt_has_an_unknown_outcome(self):
+        self.start()
+        self.airflow.errors_after_write = {"GET /api/v2/dags": 502}
+        command = self.cluster.attempt(*pause_proposal("a"))
+        self.assertEqual(command.returncode, 1, command.stdout)
+        self.assertTrue(self.airflow.is_paused("a"))
+        unknown = "may or may not have been applied"
+        self.assertIn(unknown, command.stdout)
+        self.assertIn(unknown, self.cluster.run("proposal", "list"))
+        self.cluster.wait_until(lambda: unknown in str(self.slack.messages), "the proposal's message")
+        self.assertIn("Outcome unknown", str(self.slack.messages))
 
     def test_a_proposal_at_the_pause_cap_waits_with_the_reason(self):
         cluster = self.cluster
