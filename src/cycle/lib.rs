@@ -74,7 +74,7 @@ pub use reporting::ReportSchedule;
 pub use signing_records::SigningRecord;
 pub use vetoes::{
     AutomaticPause, RecentVetoes, Veto, VetoedChange, automatic_pause, is_remedy, is_threshold_on_gauge,
-    list_resumes, veto_of_rollback,
+    list_resumes, own_name, veto_of_rollback,
 };
 pub use visibility::{TelemetryProblemTracker, UndecidedReason, straddles_threshold, undecided_reason};
 

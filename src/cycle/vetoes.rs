@@ -5,6 +5,7 @@
 
 mod conditions;
 mod limits;
+mod own_names;
 mod pauses;
 mod replanning;
 
@@ -17,6 +18,7 @@ use std::{
 use crate::Cycle;
 pub(crate) use conditions::VetoCheck;
 pub use conditions::{is_remedy, is_threshold_on_gauge, veto_of_rollback};
+pub use own_names::own_name;
 pub use pauses::{AutomaticPause, automatic_pause, list_resumes};
 use quorate_documents::plan::DesiredState;
 use quorate_knowledge::proposal::Proposal;
@@ -47,6 +49,8 @@ pub enum Veto {
     PauseFromBeforeRestore,
     /// The end of a hold would resume a target that a calendar wants paused.
     ScheduledPause { policy: String },
+    /// An exception or a freeze, which `rule` describes, matches the target's name in its engine but not its ID.
+    OwnName { rule: String },
 }
 
 impl fmt::Display for Veto {
@@ -84,6 +88,7 @@ impl fmt::Display for Veto {
                 f.write_str("the pause is from before a restore, so a person may have renewed it since")
             }
             Self::ScheduledPause { policy } => write!(f, "{policy} keeps the target paused at this time"),
+            Self::OwnName { rule } => write!(f, "{rule} matches the target's name in its engine"),
         }
     }
 }

@@ -58,5 +58,8 @@ pub(crate) fn obstacle(veto: &Veto) -> Box<Obstacle> {
         Veto::ScheduledPause { .. } => {
             new(Link::Calendar, Waiting, "veto_scheduled_pause", "a calendar keeps the target paused")
         }
+        Veto::OwnName { .. } => {
+            new(Link::Target, Blocked, "veto_own_name", "an exception or a freeze covers the target")
+        }
     }
 }

@@ -14,6 +14,7 @@ mod pages;
 mod phone;
 mod replay;
 mod replica;
+mod restraints;
 mod scenarios;
 mod simulation;
 mod timeline;

@@ -4,7 +4,11 @@
 
 use std::{cell::OnceCell, collections::BTreeMap};
 
-use super::{Veto, limits::SharedLimits};
+use super::{
+    Veto,
+    limits::SharedLimits,
+    own_names::{excepted_or_frozen, veto_for_instance},
+};
 use crate::{Cycle, scaling::acting_target};
 use quorate_documents::{
     finding::{Finding, Symptom},
@@ -87,8 +91,8 @@ impl<'a> VetoCheck<'a> {
         }
     }
 
-    /// Returns the first reason not to sign a change that the planner allows, or `None` if there is none. The
-    /// checks that depend on the change's author come first, and then the limits that all authors share.
+    /// Returns the first reason not to sign a change that the planner allows, or `None` if there is none. Exceptions
+    /// and freezes come first, then the checks that depend on the change's author, and then the shared limits.
     pub(super) fn veto(&self, change: Change<'_>) -> Option<Veto> {
         let index = self.genesis.target_index(change.target)?;
         // A rollback returns early, because no shared limit may delay it.
@@ -106,7 +110,8 @@ impl<'a> VetoCheck<'a> {
             (PlanSource::Policy(policy), Purpose::Fallback) => self.doubtful_resume(change, policy, index),
             (PlanSource::Proposal(_), Purpose::Response | Purpose::Fallback) => None,
         };
-        author_veto
+        excepted_or_frozen(self.state, change, index)
+            .or(author_veto)
             .or_else(|| self.limits().veto(change, index))
             .or_else(|| self.resumed_at_cap(change, index))
     }
@@ -313,7 +318,8 @@ fn wants_scheduled_pause(policy: &Policy, genesis: &Genesis, now: UnixMillis) ->
     let calendar = genesis.governance.calendars.get(&schedule.calendar);
     let is_due = calendar.and_then(|calendar| calendar.contains(now)) == Some(schedule.is_during);
     let is_in_shadow_mode = acting_target(policy, genesis).is_none();
-    is_due && !is_in_shadow_mode && calendar_hold(genesis, policy, now).is_none()
+    let is_excepted = veto_for_instance(genesis, policy).is_some();
+    is_due && !is_in_shadow_mode && !is_excepted && calendar_hold(genesis, policy, now).is_none()
 }
 
 fn policies_for<'a>(genesis: &'a Genesis, target: &TargetId) -> impl Iterator<Item = &'a Policy> {

@@ -288,7 +288,7 @@ impl ChainWalk<'_> {
             Veto::PagedPause { paused_by } if self.is_acting(paused_by) => Verdict::Held,
             // The cap itself pages, once for all of a template's targets.
             Veto::PauseCap { .. } if self.pause_cap().is_some() => Verdict::Held,
-            Veto::ScheduledPause { .. } => Verdict::Held,
+            Veto::ScheduledPause { .. } | Veto::OwnName { .. } => Verdict::Held,
             // Operators set the pace of approvals, and releasing idle capacity is never urgent.
             Veto::TooManyChanging { .. }
                 if action.controls.approvals.needed > 0 || self.releases_idle_capacity(action) =>

@@ -1,0 +1,90 @@
+//! Applies exceptions and freezes to an object's own name, where its target's ID is a changed form of that name.
+//!
+//! The rules match only the ID. It may be shortened and ends in a digest, so `airflow/dag/*_critical` misses the DAG
+//! `données_critical`. Invariant: a target whose ID is its own name is never vetoed here.
+
+use std::collections::BTreeSet;
+
+use super::{Veto, conditions::Change};
+use quorate_documents::{
+    genesis::Genesis,
+    pattern::{ObjectKind, base_of, object_target_id},
+    policy::{Policy, Target, TargetKind, split_instance_name},
+};
+use quorate_knowledge::fold::ReplicatedState;
+use quorate_plan::PlanSource;
+use quorate_types::{TargetId, UnixMillis, matches_wildcards};
+
+/// Returns a target's name as its engine spells it, such as `airflow/pool/warehouse db`, if its ID differs from
+/// that and its labels have the name.
+#[doc(hidden)]
+#[must_use]
+pub fn own_name(target: &Target) -> Option<String> {
+    let base = base_of(target.id.as_str());
+    ObjectKind::ALL.iter().find_map(|kind| {
+        let parts = kind.labels().iter().map(|key| target.labels.get(*key).cloned());
+        let parts: Vec<String> = parts.collect::<Option<_>>()?;
+        let name = format!("{base}/{}", parts.join("/"));
+        (name != target.id.as_str() && object_target_id(base, &parts) == target.id).then_some(name)
+    })
+}
+
+/// Returns the veto for a change to the target at `index` that an exception or a freeze rules out.
+pub(super) fn excepted_or_frozen(state: &ReplicatedState, change: Change<'_>, index: usize) -> Option<Veto> {
+    let genesis = state.genesis();
+    if let PlanSource::Policy(policy) = change.source
+        && let Some(veto) = veto_for_instance(genesis, policy)
+    {
+        return Some(veto);
+    }
+    veto_for_target(genesis, genesis.targets.get(index)?, state.now()?)
+}
+
+/// Returns the veto for a change to a target that its pattern excepts, or that a calendar freezes at `now`.
+fn veto_for_target(genesis: &Genesis, target: &Target, now: UnixMillis) -> Option<Veto> {
+    let names = Spellings::of(target)?;
+    if let Some(pattern) = target.pattern().and_then(|name| genesis.pattern(name))
+        && names.match_any(&pattern.names.except)
+    {
+        return Some(Veto::OwnName { rule: format!("an exception of pattern {}", pattern.name()) });
+    }
+    if target.kind == TargetKind::Notice {
+        return None; // Notifications are never frozen.
+    }
+    // A calendar whose time zone offsets have run out counts as active, as in the rules.
+    let mut calendars = genesis.governance.calendars.iter();
+    let (name, _) = calendars
+        .find(|(_, calendar)| calendar.contains(now) != Some(false) && names.match_any(&calendar.freezes))?;
+    Some(Veto::OwnName { rule: format!("the freeze of calendar {name}") })
+}
+
+/// Returns the veto for a template's instance whose target the template excepts.
+pub(super) fn veto_for_instance(genesis: &Genesis, policy: &Policy) -> Option<Veto> {
+    // The instance may act on a shared target instead of its own.
+    let (template, target) = split_instance_name(&policy.name)?;
+    let names = Spellings::of(genesis.target(&TargetId::new(target).ok()?)?)?;
+    let for_each = genesis.template_for_policy(policy)?.policy.for_each.as_ref()?;
+    names.match_any(&for_each.except).then(|| Veto::OwnName { rule: format!("an exception of {template}") })
+}
+
+/// The forms of an object's name that a signed glob may be meant for.
+struct Spellings {
+    own: String,
+    /// The ID as it would be if it were never shortened. A glob with invalid characters is signed in a form that
+    /// matches this one.
+    unshortened_id: String,
+}
+
+impl Spellings {
+    fn of(target: &Target) -> Option<Self> {
+        let own = own_name(target)?;
+        let (_, digest) = target.id.as_str().rsplit_once('-')?;
+        let sanitized = own.replace(|letter: char| TargetId::new(letter).is_err(), "_");
+        Some(Self { own, unshortened_id: format!("{sanitized}-{digest}") })
+    }
+
+    fn match_any(&self, globs: &BTreeSet<String>) -> bool {
+        let names = [&self.own, &self.unshortened_id];
+        globs.iter().any(|glob| names.iter().any(|name| matches_wildcards(glob, name)))
+    }
+}

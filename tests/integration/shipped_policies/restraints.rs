@@ -1,0 +1,93 @@
+//! Tests that what people have excepted, frozen, resumed or put in shadow mode is left alone.
+
+use super::{
+    bodies::ExportTimes,
+    pages::pages_after,
+    replica::ScenarioReplica,
+    timeline::{START_TIME, ScenarioWindow},
+};
+use quorate_documents::{
+    object_list::{ListedObject, ObjectList},
+    pattern::object_target_id,
+    plan::DesiredState,
+};
+use quorate_explain::problems::ProblemKind;
+use quorate_knowledge::log::command::ControlCommand;
+use quorate_types::TargetId;
+
+const PAUSED: DesiredState = DesiredState::Paused {};
+const RUNNING: DesiredState = DesiredState::Running {};
+
+const PATTERN: &str = "
+[[pattern]]
+target = 'airflow/dag/*'
+cooldown = '10s'
+plans_per_hour = 60
+max_members = 9
+max_changing = 9
+";
+
+/// Pauses every DAG while the gauge `errors` is high.
+const TEMPLATE: &str = "
+[[policy]]
+name = 'errors'
+for_each = { target = 'airflow/dag/*' }
+series = { source = 'engine', name = 'errors' }
+statistic = 'last'
+when = { above = 5, until = 2 }
+then = { pause = true, risk = 'low', mode = 'act' }
+";
+
+fn dag_id(dag: &str) -> TargetId {
+    object_target_id("airflow/dag", &[dag.to_owned()])
+}
+
+fn state_of(replica: &ScenarioReplica, dag: &str) -> Option<DesiredState> {
+    let index = replica.state().genesis().target_index(&dag_id(dag))?;
+    Some(replica.state().target(index)?.state)
+}
+
+/// Runs a window in which the agent lists these DAGs and the gauge is high. Returns the pages.
+fn run_window(replica: &mut ScenarioReplica, at: ScenarioWindow, dags: &[&str]) -> Vec<ProblemKind> {
+    let mut list = ObjectList::new(ScenarioReplica::cluster(), at.time(), "airflow/dag/*");
+    list.listed = u32::try_from(dags.len()).expect("there are few");
+    let new = dags.iter().filter(|dag| state_of(replica, dag).is_none());
+    list.new = new.map(|dag| ListedObject { name: vec![(*dag).to_owned()], state: RUNNING }).collect();
+    replica.submit(ControlCommand::ObjectList { envelope: list.sign(&replica.agent).to_json() });
+    pages_after(replica, at, vec![ExportTimes::new(at).gauge("errors", &[], 9)])
+}
+
+#[test]
+fn exceptions_and_freezes_match_a_name_that_its_target_id_has_changed() {
+    let long = "x".repeat(100);
+    for (glob, dag) in [
+        ("*_critical", "données_critical".to_owned()),
+        ("*_critical", format!("{long}_critical")),
+        ("*_critical_*", format!("{long}_critical_v2")),
+        ("*_données", format!("{long}_données")),
+    ] {
+        let globs = format!("['airflow/dag/{glob}']");
+        let calendar = |from| {
+            format!(
+                "[[calendar]]\nname = 'freeze'\ntime_zone = 'UTC'\n\
+                 once = [{{ from = '{from}', to = '2027-01-20' }}]\nfreezes = {globs}"
+            )
+        };
+        let with_exception = TEMPLATE.replace("*' }", &format!("*', except = {globs} }}"));
+        for (file, expected) in [
+            (format!("{PATTERN}except = {globs}{TEMPLATE}"), RUNNING),
+            (format!("{PATTERN}{with_exception}"), RUNNING),
+            (format!("{PATTERN}{TEMPLATE}{}", calendar("2027-01-10")), RUNNING),
+            (format!("{PATTERN}{TEMPLATE}{}", calendar("2027-01-19")), PAUSED),
+        ] {
+            let mut replica = ScenarioReplica::new("policy.toml", &file, START_TIME);
+            // This name would match the first glob if its space were replaced.
+            let other = "not critical";
+            for at in ScenarioWindow::all_windows([12, 0, 0]) {
+                assert_eq!(run_window(&mut replica, at, &[&dag, other]), [], "{file}");
+            }
+            assert_eq!(state_of(&replica, &dag), Some(expected), "{dag}: {file}");
+            assert_eq!(state_of(&replica, other), Some(PAUSED), "{file}");
+        }
+    }
+}
