@@ -13,6 +13,7 @@ use super::{
     words::{describe, describe_agent_failure},
 };
 use crate::text::engine_name_of;
+use quorate_cycle::own_name;
 use quorate_documents::{
     genesis::Genesis,
     policy::{Policy, split_instance_name},
@@ -304,6 +305,7 @@ pub fn labels(subject: &Subject, genesis: Option<&Genesis>) -> Labels {
             labels.tags.extend(target.labels.iter().map(|(key, value)| format!("{key}={value}")));
         }
         labels.names.extend([engine_name_of(genesis, id.as_str()), id.to_string()]);
+        labels.names.extend(target.and_then(own_name));
         labels.owners.extend(target.map(|target| target.owner.clone()));
     }
     match subject {
@@ -314,7 +316,11 @@ pub fn labels(subject: &Subject, genesis: Option<&Genesis>) -> Labels {
             // A policy can also be addressed by its template's name, and by its source.
             let policy = genesis.and_then(|genesis| genesis.policy(name));
             labels.names.push(name.clone());
-            labels.names.extend(split_instance_name(name).map(|(template, _)| template.to_owned()));
+            if let Some((template, id)) = split_instance_name(name) {
+                labels.names.push(template.to_owned());
+                let target = TargetId::new(id).ok().and_then(|id| genesis?.target(&id));
+                labels.names.extend(target.and_then(own_name).map(|own| format!("{template}@{own}")));
+            }
             labels.names.extend(
                 policy.and_then(|policy| policy.indicator.selector.source.as_ref()).map(ToString::to_string),
             );

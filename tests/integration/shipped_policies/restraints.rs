@@ -11,7 +11,7 @@ use quorate_documents::{
     pattern::object_target_id,
     plan::DesiredState,
 };
-use quorate_explain::problems::ProblemKind;
+use quorate_explain::problems::{ProblemKind, Subject, labels};
 use quorate_knowledge::log::command::ControlCommand;
 use quorate_types::TargetId;
 
@@ -90,4 +90,20 @@ fn exceptions_and_freezes_match_a_name_that_its_target_id_has_changed() {
             assert_eq!(state_of(&replica, other), Some(PAUSED), "{file}");
         }
     }
+}
+
+#[test]
+fn routes_and_silences_select_a_target_by_its_own_name() {
+    let mut replica = ScenarioReplica::new("policy.toml", &format!("{PATTERN}{TEMPLATE}"), START_TIME);
+    for at in ScenarioWindow::all_windows([2, 0, 0]) {
+        run_window(&mut replica, at, &["nightly etl"]);
+    }
+    let id = dag_id("nightly etl");
+    let labels = |subject| labels(&subject, Some(replica.state().genesis()));
+    let of_target = labels(Subject::Target(id.to_string()));
+    let of_policy = labels(Subject::Policy(format!("errors@{id}")));
+    for name in ["nightly etl", "airflow/dag/nightly etl", "airflow/dag/* etl", id.as_str()] {
+        assert!(of_target.has_name(name) && of_policy.has_name(name), "{name}");
+    }
+    assert!(of_policy.has_name("errors@airflow/dag/nightly etl"));
 }
