@@ -7,7 +7,10 @@ use std::collections::BTreeMap;
 
 use super::{Fault, ProblemKind, Subject, tracker::Tracker};
 use quorate_cycle::{Cycle, Veto};
-use quorate_documents::{pattern::split_halt_name, policy::split_instance_name};
+use quorate_documents::{
+    pattern::split_halt_name,
+    policy::{PolicyMode, split_instance_name},
+};
 use quorate_knowledge::fold::ReplicatedState;
 use quorate_types::TargetId;
 
@@ -64,7 +67,9 @@ fn reached_caps<'a>(
     }
     let mut caps = BTreeMap::new();
     for (name, quota) in state.pause_quotas() {
-        let paused_count = quota.held;
+        let (template, _) = split_halt_name(&name);
+        // A template in shadow mode pauses nothing, so its cap holds nothing back.
+        let paused_count = if is_in_shadow_mode(state, template) { 0 } else { quota.held };
         let paging_count = paging_counts.get(&name).copied().unwrap_or(0);
         let affected = paused_count.max(paging_count);
         // A cap that allows every target to be paused holds nothing back.
@@ -74,9 +79,14 @@ fn reached_caps<'a>(
                 "{affected} of {} targets are paused or have the symptom, so look for a common cause",
                 quota.targets
             );
-            let (template, _) = split_halt_name(&name);
             caps.insert(template.to_owned(), cause);
         }
     }
     caps
+}
+
+fn is_in_shadow_mode(state: &ReplicatedState, template: &str) -> bool {
+    let mut policies = state.genesis().templates().iter().map(|known| &known.policy);
+    let action = policies.find(|policy| policy.name == template).and_then(|policy| policy.action.as_ref());
+    action.is_some_and(|action| action.controls.mode == PolicyMode::Shadow)
 }

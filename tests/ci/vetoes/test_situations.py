@@ -308,6 +308,16 @@ class Replica(Situation):
         self.assertIn("have reached the cap of errors", str(self.slack.messages))
         self.assertEqual(self.airflow.writes, ["a", "b", "c"])
 
+    def test_the_page_of_a_cap_ends_when_its_template_returns_to_shadow_mode(self):
+        cluster = self.cluster
+        self.start(pause_policy())
+        cluster.gauges |= dict.fromkeys("abc", BAD)
+        self.wait_for_output("look for a common cause", "status")
+        policies = (cluster.directory / "policies.toml").read_text()
+        cluster.write("policies.toml", policies.replace('mode = "act"', 'mode = "shadow"'))
+        cluster.run("policy", "apply", "policies.toml")
+        cluster.wait_until(lambda: "common cause" not in cluster.attempt("status").stdout, "the page to end")
+
     def test_a_remedy_does_not_fill_the_room_that_a_persons_resumes_have_made(self):
         self.start(remedy(), longest_hold="20s")
         self.cluster.gauges |= {f"quorate_pipeline_{dag}": BAD for dag in DAGS}
