@@ -3,6 +3,7 @@
 //! They are not part of the versioned rules, so any release may change them. Invariant: each is a function of the
 //! replicated state and the plan, so replicas of one release veto the same plans.
 
+mod calendars;
 mod conditions;
 mod limits;
 mod own_names;
@@ -35,6 +36,8 @@ pub enum Veto {
     StaleSample { changed_at: UnixMillis },
     /// A person resumed the target while the gauge already showed the symptom.
     ResumedByPerson { at: UnixMillis },
+    /// A calendar would pause a target that a person has resumed during its current period.
+    ResumedInPeriod { at: UnixMillis },
     /// A goal would give each job a slot, as in a stall, but its `completions` have stopped arriving.
     MissingCompletions,
     /// The members that are changing or have a waiting plan use up the pattern's `max_changing`.
@@ -61,6 +64,9 @@ impl fmt::Display for Veto {
             }
             Self::ResumedByPerson { at } => {
                 write!(f, "a person resumed the target at {}, and the symptom is not new", Utc(*at))
+            }
+            Self::ResumedInPeriod { at } => {
+                write!(f, "a person resumed the target at {}, during this period of the calendar", Utc(*at))
             }
             Self::MissingCompletions => f.write_str(
                 "`completions` has stopped arriving, so it is unknown whether more workers would help",

@@ -25,6 +25,10 @@ pub(crate) fn obstacle(veto: &Veto) -> Box<Obstacle> {
             "a person resumed the target during this symptom",
         )
         .next("if it is still broken, pause it in the engine"),
+        Veto::ResumedInPeriod { .. } => {
+            new(Link::Target, Blocked, "veto_resumed_in_period", "a person resumed the target during this period")
+                .next("if it must not run until the period ends, pause it in the engine")
+        }
         Veto::MissingCompletions => {
             new(Link::Series, Blocked, "veto_missing_completions", "no finished jobs are reported")
                 .next("if jobs do finish, repair the export of `completions`; if they are only long, resize the pool by hand")

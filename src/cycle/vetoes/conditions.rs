@@ -6,6 +6,7 @@ use std::{cell::OnceCell, collections::BTreeMap};
 
 use super::{
     Veto,
+    calendars::resumed_in_period,
     limits::SharedLimits,
     own_names::{excepted_or_frozen, veto_for_instance},
 };
@@ -106,6 +107,7 @@ impl<'a> VetoCheck<'a> {
             (PlanSource::Policy(policy), Purpose::Response) => self
                 .doubtful_resume(change, policy, index)
                 .or_else(|| self.stale_evidence(change, policy, index))
+                .or_else(|| resumed_in_period(self.state, change, index))
                 .or_else(|| self.missing_completions(change, policy)),
             (PlanSource::Policy(policy), Purpose::Fallback) => self.doubtful_resume(change, policy, index),
             (PlanSource::Proposal(_), Purpose::Response | Purpose::Fallback) => None,

@@ -10,6 +10,7 @@ use quorate_documents::{
     object_list::{ListedObject, ObjectList},
     pattern::object_target_id,
     plan::DesiredState,
+    state_report::{StateReport, TargetObservation, TargetReadResult},
 };
 use quorate_explain::problems::{ProblemKind, Subject, labels};
 use quorate_knowledge::log::command::ControlCommand;
@@ -106,4 +107,37 @@ fn routes_and_silences_select_a_target_by_its_own_name() {
         assert!(of_target.has_name(name) && of_policy.has_name(name), "{name}");
     }
     assert!(of_policy.has_name("errors@airflow/dag/nightly etl"));
+}
+
+#[test]
+fn a_calendar_pauses_what_a_person_has_resumed_only_in_its_next_period() {
+    // The scenario starts at 08:00.
+    let calendar = "
+        [[calendar]]
+        name = 'quiet'
+        time_zone = 'UTC'
+        weekly = [{ days = ['fri'], from = '08:00', to = '08:15' }, { days = ['fri'], from = '08:16', to = '08:30' }]
+
+        [[policy]]
+        name = 'quiet'
+        for_each = { target = 'airflow/dag/*' }
+        when = { during = 'quiet' }
+        then = { pause = true, risk = 'low', mode = 'act', cooldown = '10s' }";
+    let mut replica = ScenarioReplica::new("policy.toml", &format!("{PATTERN}{calendar}"), START_TIME);
+    for window in ScenarioWindow::all_windows([18, 0, 0]) {
+        if window.window == 12 {
+            assert_eq!(state_of(&replica, "etl"), Some(PAUSED));
+            let seq = replica.state().newest_seq(&dag_id("etl")).expect("it is a member");
+            let at = window.time();
+            let seen = TargetObservation { seq, at, found: TargetReadResult::State(RUNNING) };
+            let targets = [(dag_id("etl"), seen)].into();
+            let report = StateReport { v: 1, cluster: ScenarioReplica::cluster(), at, targets };
+            replica.submit(ControlCommand::StateReport { envelope: report.sign(&replica.agent).to_json() });
+        }
+        assert_eq!(run_window(&mut replica, window, &["etl"]), []);
+        if (12..94).contains(&window.window) {
+            assert_eq!(state_of(&replica, "etl"), Some(RUNNING), "window {}", window.window);
+        }
+    }
+    assert_eq!(state_of(&replica, "etl"), Some(PAUSED));
 }

@@ -25,5 +25,5 @@ fn replicas_veto_what_the_model_forbids_and_sign_what_it_demands() {
         }
         applied.extend(outcome.vetoes);
     }
-    assert_eq!(applied.len(), 8, "every veto must occur: {applied:?}");
+    assert_eq!(applied.len(), 9, "every veto must occur: {applied:?}");
 }

@@ -190,8 +190,15 @@ impl Model {
     }
 
     fn check_evidence(&self, target: Target, plan: Plan) -> Check {
-        let Author::Template(gauge) = plan.author else { return Ok(()) };
         let dag = &self.dags[&target];
+        if plan.author == Author::Calendar && plan.to == PAUSED {
+            let mut since_resume = dag.resumed_by_person_at..=self.now;
+            return require(
+                !since_resume.all(is_night),
+                "a calendar undid a person's resume in the same night",
+            );
+        }
+        let Author::Template(gauge) = plan.author else { return Ok(()) };
         require(self.sampled_at > dag.changed_at, "a plan rests on a sample from before the last change")?;
         let since = self.symptoms.get(&(gauge, target)).ok_or("a plan has no symptom")?;
         let is_new = *since > dag.resumed_by_person_at;
