@@ -197,6 +197,9 @@ impl Fleet {
         let Listing { mut pipelines, vanished, load_errors, blockers } = self.reader.list(started).await?;
         self.vanished = vanished;
         self.components = components.map_err(|error| ReadError::new(&error));
+        for component in self.components.iter_mut().flatten() {
+            self.memory.check_heartbeat(component);
+        }
         self.load_errors = load_errors.map_err(|error| ReadError::new(&error));
         self.blockers = blockers.map_err(|error| ReadError::new(&error));
         // An engine can stop listing pipelines whose code does not load, but they must still be judged.

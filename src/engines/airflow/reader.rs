@@ -25,7 +25,9 @@ use futures_util::{TryFutureExt as _, future::LocalBoxFuture};
 use serde::{Deserialize, Serialize, de::IgnoredAny};
 
 use self::dag::to_listing;
-use self::wire::{DagRun, DagVersion, Health, ImportError, ListedDag, TRIGGERER};
+use self::wire::{
+    DAG_PROCESSOR, DagRun, DagVersion, Health, ImportError, Jobs, ListedDag, SCHEDULER, TRIGGERER,
+};
 use super::{AirflowApi, DAG_LIST, Generation, PAGE_SIZE, Page};
 use crate::{
     RequestError,
@@ -135,6 +137,12 @@ impl AirflowReader {
         let path = self.by_generation("/api/v1/health", "/api/v2/monitor/health");
         let health: Health = self.api.with_timeout(SIDE_QUERY_TIMEOUT).read(&Request::get(path)).await?;
         let mut components = health.into_components();
+        // Airflow 3.4 reports the heartbeat of the newest job that has not ended. After a clean stop, that is none,
+        // or one that crashed long ago.
+        for component in components.iter_mut().filter(|component| !component.is_healthy) {
+            component.last_heartbeat =
+                component.last_heartbeat.max(self.read_last_heartbeat(component.name).await);
+        }
         // Airflow reports a triggerer as unhealthy for ever after it was removed. Only deferred tasks need one.
         if let Some(triggerer) =
             components.iter_mut().find(|component| component.name == TRIGGERER && !component.is_healthy)
@@ -142,6 +150,20 @@ impl AirflowReader {
             triggerer.is_needed = self.has_tasks("state=deferred").await.ok();
         }
         Ok(components)
+    }
+
+    /// Returns the newest heartbeat of all of a component's jobs, including those that have ended. Returns `None` if
+    /// they cannot be read, as in Airflow 2.
+    async fn read_last_heartbeat(&self, component: &str) -> Option<UnixMillis> {
+        let job_type = match (self.api.generation, component) {
+            (Generation::Three, SCHEDULER) => "SchedulerJob",
+            (Generation::Three, DAG_PROCESSOR) => "DagProcessorJob",
+            (Generation::Three, TRIGGERER) => "TriggererJob",
+            (Generation::Two | Generation::Three, _) => return None,
+        };
+        let path = format!("/api/v2/jobs?job_type={job_type}&order_by=-latest_heartbeat&limit=1");
+        let Jobs { jobs } = self.api.with_timeout(SIDE_QUERY_TIMEOUT).read(&Request::get(path)).await.ok()?;
+        jobs.first()?.latest_heartbeat.map(|time| time.0)
     }
 
     /// Returns whether any DAG has a task that matches `filter`.

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::{Entry, Fleet};
 use crate::incidents::MIN_ABSENCE;
 use quorate_engines::{
-    facts::LoadError,
+    facts::{Component, LoadError},
     reader::{Definition, Retention},
 };
 use quorate_pipelines::{Interval, Pause, Run, RunState, Status, Trigger, Verdict};
@@ -37,6 +37,9 @@ pub(crate) struct FleetMemory {
     pub(crate) outages: Vec<Interval>,
     /// When a read last showed that the latest outage lasts.
     outage_seen_at: UnixMillis,
+    /// Each component's heartbeat at the last read that showed it healthy.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    heartbeats: BTreeMap<String, UnixMillis>,
     /// When each pipeline that the engine has stopped loading was first missed. It is zero for those before the first list.
     pub(crate) vanished: BTreeMap<String, UnixMillis>,
     pipelines: BTreeMap<String, PipelineMemory>,
@@ -68,6 +71,17 @@ struct PipelineMemory {
 }
 
 impl FleetMemory {
+    /// Records the heartbeat of a healthy component. If the component is down, it discards a heartbeat that is older
+    /// than the recorded one: that belongs to an earlier process, and would backdate the outage.
+    pub(super) fn check_heartbeat(&mut self, component: &mut Component) {
+        let Some(heartbeat) = component.last_heartbeat else { return };
+        if component.is_healthy {
+            self.heartbeats.insert(component.name.to_owned(), heartbeat);
+        } else if self.heartbeats.get(component.name).is_some_and(|recorded| heartbeat < *recorded) {
+            component.last_heartbeat = None;
+        }
+    }
+
     /// Records that the engine is down at `now`. `start` applies only if no outage is open yet.
     pub(crate) fn record_outage(&mut self, start: UnixMillis, now: UnixMillis) {
         self.outage_seen_at = now;

@@ -97,6 +97,19 @@ pub(super) struct Pool {
     pub(super) occupied_slots: i64,
 }
 
+/// One process of a component, which may have ended.
+#[derive(Debug, Deserialize)]
+pub(super) struct Job {
+    pub(super) latest_heartbeat: Option<Time>,
+}
+
+#[derive(Debug, Deserialize)]
+pub(super) struct Jobs {
+    pub(super) jobs: Vec<Job>,
+}
+
+pub(super) const SCHEDULER: &str = "scheduler";
+pub(super) const DAG_PROCESSOR: &str = "DAG processor";
 pub(super) const TRIGGERER: &str = "triggerer";
 
 #[derive(Debug, Deserialize)]
@@ -187,15 +200,15 @@ impl Health {
     /// Returns the components that have a status. One that has never run has none.
     pub(super) fn into_components(self) -> Vec<Component> {
         let reported = [
-            ("scheduler", Some(self.scheduler)),
-            ("DAG processor", self.dag_processor),
+            (SCHEDULER, Some(self.scheduler)),
+            (DAG_PROCESSOR, self.dag_processor),
             (TRIGGERER, self.triggerer),
         ];
         let to_component = |name: &'static str, health: Option<ComponentHealth>| {
             let ComponentHealth { status, heartbeat } = health?;
             Some(Component {
                 name,
-                is_scheduler: name == "scheduler",
+                is_scheduler: name == SCHEDULER,
                 is_needed: Some(true),
                 is_healthy: status? == "healthy",
                 last_heartbeat: heartbeat.map(|time| time.0),
