@@ -17,7 +17,7 @@ use crate::{
     ActuatorError, Endpoint, Login, RequestError, SecretSource,
     connection::{Connection, Credentials, Request, StoredCredentials, Transport},
     http::{MAX_PAGES, next_step_for_status},
-    redacted_excerpt,
+    percent_encode_value, redacted_excerpt,
 };
 use quorate_runtime::http::client::ResponseLimits;
 
@@ -85,6 +85,27 @@ pub struct Page<T> {
     )]
     pub entries: Vec<T>,
     pub total_entries: usize,
+}
+
+/// The fields that distinguish the instances of one task in a run.
+#[derive(Debug, Deserialize)]
+pub struct TaskCoordinates {
+    /// It is -1 for a task that is not mapped.
+    pub(crate) map_index: i64,
+    /// Airflow 3.4 puts the passes of a loop and the instances of a mapped task into regions.
+    region_id: Option<String>,
+    region_index: Option<i64>,
+}
+
+impl TaskCoordinates {
+    /// Returns the URL query that selects this instance. Airflow refuses a map index alone for a task in a loop.
+    #[must_use]
+    pub fn to_query(&self) -> String {
+        match (&self.region_id, self.region_index) {
+            (Some(id), Some(index)) => format!("region_id={}&region_index={index}", percent_encode_value(id)),
+            (None, _) | (_, None) => format!("map_index={}", self.map_index),
+        }
+    }
 }
 
 impl From<AirflowLogin> for Login {

@@ -11,7 +11,7 @@ use serde_json::json;
 use super::period::{TaskFailurePeriod, format_time_just_after};
 use crate::actuator::ActuatorError;
 use quorate_engines::{
-    airflow::{AirflowApi, Page, reader::is_automatic_run},
+    airflow::{AirflowApi, Page, TaskCoordinates, reader::is_automatic_run},
     percent_encode_value,
     reader::Time,
 };
@@ -40,7 +40,8 @@ struct DagRun {
 #[derive(Deserialize)]
 struct TaskTry {
     task_id: String,
-    map_index: i64,
+    #[serde(flatten)]
+    coordinates: TaskCoordinates,
     try_number: u32,
     /// It is from the scheduler's clock, unlike the start date, which a worker sets.
     scheduled_when: Option<Time>,
@@ -105,9 +106,9 @@ async fn has_tries_before_clear(api: &AirflowApi, dag: &str, run: &DagRun) -> Re
     }
     for task in tasks.entries.iter().filter(|task| task.try_number > 1).take(MAX_TASK_HISTORIES) {
         let query = format!(
-            "{tasks_path}/{}/tries?map_index={}",
+            "{tasks_path}/{}/tries?{}",
             percent_encode_value(&task.task_id),
-            task.map_index
+            task.coordinates.to_query()
         );
         let tries: Page<TaskTry> = api.call(&doing, Method::GET, &query, None).await?;
         if tries.entries.iter().any(is_before_clear) {
@@ -181,7 +182,7 @@ pub(super) async fn rerun(
 mod tests {
     use std::time::Duration;
 
-    use axum::{Json, Router, extract::RawQuery, routing::get};
+    use axum::{Json, Router, extract::RawQuery, http::StatusCode, routing::get};
     use serde_json::{Value, json};
 
     use super::{AirflowApi, TaskFailurePeriod, list_runs_to_rerun};
@@ -200,23 +201,34 @@ mod tests {
         serve_runs(vec![to_run("gap", "failed", 10), to_run("later", "success", 20)], "gap", tries).await
     }
 
-    /// Serves `runs`. Only `tried_run` has a task, whose tries were scheduled at these times.
+    /// Serves `runs`. Only `tried_run` has a task, whose tries were scheduled at these times. The task is in a loop.
     async fn serve_runs(runs: Vec<Value>, tried_run: &str, tries: &[u64]) -> AirflowApi {
         let list_runs = async move |RawQuery(query): RawQuery| {
             let page: &[Value] = if query.unwrap().ends_with("offset=0") { &runs } else { &[] };
             Json(json!({"dag_runs": page}))
         };
         let tries = Vec::from_iter(tries.iter().zip(1..).map(|(scheduled, number)| {
-            json!({"task_id": "load", "map_index": -1, "try_number": number, "scheduled_when": time(*scheduled)})
+            json!({
+                "task_id": "load", "map_index": -1, "region_id": "a1", "region_index": 0,
+                "try_number": number, "scheduled_when": time(*scheduled),
+            })
         }));
         let page =
             |tries: &[Value]| get(Json(json!({"task_instances": tries, "total_entries": tries.len()})));
+        let all_tries = Json(json!({"task_instances": tries, "total_entries": tries.len()}));
+        let list_tries = async move |RawQuery(query): RawQuery| {
+            if query.unwrap() == "region_id=a1&region_index=0" {
+                Ok(all_tries)
+            } else {
+                Err(StatusCode::BAD_REQUEST)
+            }
+        };
         let tasks_path = format!("/api/v2/dags/etl/dagRuns/{tried_run}/taskInstances");
         let airflow = Router::new()
             .route("/api/v2/dags/etl/dagRuns", get(list_runs))
             .route("/api/v2/dags/etl/dagRuns/{run}/taskInstances", page(&[]))
             .route(&tasks_path, page(&tries[tries.len() - 1..]))
-            .route(&format!("{tasks_path}/load/tries"), page(&tries));
+            .route(&format!("{tasks_path}/load/tries"), get(list_tries));
         let socket = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port is free");
         let url = format!("http://{}", socket.local_addr().expect("it is bound"));
         tokio::spawn(axum::serve(socket, airflow).into_future());

@@ -47,10 +47,10 @@ impl AirflowReader {
             return Ok(Cause::RunEndedFromOutside);
         };
         let log = format!(
-            "{tasks_path}/{}/logs/{}?full_content=true&map_index={}",
+            "{tasks_path}/{}/logs/{}?full_content=true&{}",
             percent_encode_value(&task.task_id),
             task.try_number,
-            task.map_index
+            task.coordinates.to_query()
         );
         // The task's name is worth reporting even if its log is gone, forbidden or too large.
         let error = self.read_error_line(log).await.ok().flatten();
@@ -129,5 +129,39 @@ impl AirflowReader {
 fn task_name(task: &TaskInstance) -> String {
     let id = bounded_text(&task.task_id);
     // A task that is not mapped has the index -1.
-    if task.map_index < 0 { id } else { format!("{id}[{}]", task.map_index) }
+    let index = task.coordinates.map_index;
+    if index < 0 { id } else { format!("{id}[{index}]") }
+}
+
+#[cfg(test)]
+mod tests {
+    use axum::{Json, Router, extract::RawQuery, routing::get};
+    use serde_json::json;
+
+    use super::{AirflowReader, Cause};
+    use crate::{
+        Login,
+        airflow::AirflowApi,
+        testing::{LIMITS, serve},
+    };
+
+    #[tokio::test]
+    async fn the_log_of_a_task_is_selected_by_its_region_if_it_has_one() {
+        let mapped = json!({"task_id": "load", "try_number": 1, "map_index": 2});
+        let in_loop = json!({"task_id": "load", "try_number": 1, "map_index": -1, "region_id": "a1", "region_index": 0});
+        for (task, selector) in [(mapped, "map_index=2"), (in_loop, "region_id=a1&region_index=0")] {
+            let echo = async |RawQuery(query): RawQuery| {
+                Json(json!({"content": [{"event": query, "level": "error"}]}))
+            };
+            let airflow = Router::new()
+                .route("/tasks", get(Json(json!({"task_instances": [task], "total_entries": 1}))))
+                .route("/tasks/load/logs/1", get(echo));
+            let reader =
+                AirflowReader::new(AirflowApi::new(serve(airflow).await, Login::Anonymous, LIMITS.timeout));
+            let Ok(Cause::TaskFailed { error, .. }) = reader.explain_failure("/tasks").await else {
+                panic!("no task has failed");
+            };
+            assert_eq!(error, Some(format!("full_content=true&{selector}")));
+        }
+    }
 }

@@ -4,6 +4,7 @@
 
 use serde::Deserialize;
 
+use crate::airflow::TaskCoordinates;
 use crate::facts::Component;
 use crate::reader::time::Time;
 use quorate_pipelines::{Run, RunState, Trigger};
@@ -82,7 +83,8 @@ pub(super) struct DagVersion {
 #[derive(Debug, Deserialize)]
 pub(super) struct TaskInstance {
     pub(super) task_id: String,
-    pub(super) map_index: i64,
+    #[serde(flatten)]
+    pub(super) coordinates: TaskCoordinates,
     pub(super) try_number: u32,
     pub(super) state: Option<String>,
     pub(super) pool: Option<String>,
