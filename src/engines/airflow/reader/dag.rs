@@ -156,20 +156,48 @@ pub(crate) fn find_next_due(
     next_run: UnixMillis,
     now: UnixMillis,
 ) -> UnixMillis {
-    // Nothing was skipped if the time is still ahead. Airflow does not move it for a paused or broken DAG.
-    if next_run > now || dag.is_paused || dag.load_error.is_some() {
+    // Airflow does not move the time for a paused or broken DAG.
+    if dag.is_paused || dag.load_error.is_some() {
         return next_run;
     }
-    let mut next_due = next_run;
     // Without catch-up, Airflow moves the time forward while it creates no run, and forgets those that it missed.
     // So a time that it reported at an earlier poll still counts, unless it has had its run.
-    if let Some(reported_earlier) = records.next_due
-        && last_due.is_none_or(|last_due| reported_earlier > last_due)
-    {
-        next_due = next_due.min(reported_earlier);
+    let missed = records.next_due.filter(|due| *due <= now && is_owed(records, last_due, *due));
+    if next_run > now {
+        // The schedule's text cannot show a skipped time here, because the DAG's start date may have moved.
+        return missed
+            .filter(|due| !may_be_skipped_on_purpose(dag, records, last_due, *due))
+            .unwrap_or(next_run);
     }
     // The schedule also reveals a skipped time that no poll has seen. The earliest one counts.
-    first_due_without_run(dag, records, last_due, next_run).map_or(next_due, |skipped| next_due.min(skipped))
+    let skipped = first_due_without_run(dag, records, last_due, next_run);
+    [missed, skipped].into_iter().flatten().fold(next_run, UnixMillis::min)
+}
+
+/// Returns whether the time `due` has had no scheduled run, and neither a pause nor the DAG's creation came after it.
+/// Keeping such an excused time would hide the later ones, which the rule could only guess from the period.
+fn is_owed(records: &Pipeline, last_due: Option<UnixMillis>, due: UnixMillis) -> bool {
+    last_due.is_none_or(|last_due| due > last_due)
+        && records.created.is_none_or(|created| due >= created)
+        && records.pauses.iter().all(|pause| pause.during.end.is_some_and(|end| end <= due))
+}
+
+/// Returns whether a healthy Airflow could have moved on from `due` to a future time, although no scheduled run has
+/// that due time.
+fn may_be_skipped_on_purpose(
+    dag: &Definition,
+    records: &Pipeline,
+    last_due: Option<UnixMillis>,
+    due: UnixMillis,
+) -> bool {
+    let may_replace_run = |run: &Run| {
+        // The scheduler skips a logical date that a manual run or a backfill has taken.
+        let may_have_taken_date =
+            !run.is_automatic() && last_due.is_some_and(|last| run.ready_since() >= last);
+        // In Airflow 2, a run is due at the end of its interval, which a timetable can put before the reported time.
+        may_have_taken_date || run.ready_since() >= due
+    };
+    dag.rescheduled_at.is_some_and(|changed| changed >= due) || records.runs.iter().any(may_replace_run)
 }
 
 /// Computes from the schedule the first due time that has no run and counts against the DAG. This is normally
@@ -193,4 +221,68 @@ fn first_due_without_run(
     let start = last_due.max(blocked_since)?;
     let known = KnownDueTimes { last_run: last_due, next_run };
     first_due_after(dag.schedule.as_deref().unwrap_or_default(), known, start)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Definition, DueTimes, Pipeline, Run, UnixMillis};
+    use quorate_pipelines::{Interval, Pause, RunState, Trigger};
+
+    const fn at(minute: u64) -> UnixMillis {
+        UnixMillis::new(minute * 60_000)
+    }
+
+    /// Returns a pipeline with runs that have these triggers, and were due and queued at these minutes.
+    fn with_runs(runs: &[(Trigger, u64, u64)]) -> Pipeline {
+        let to_run = |&(trigger, due, queued): &(Trigger, u64, u64)| {
+            let state = RunState::Succeeded { ended: at(queued) };
+            Run { id: due.to_string(), trigger, due: at(due), queued: at(queued), state }
+        };
+        Pipeline { runs: Vec::from_iter(runs.iter().map(to_run)).into(), ..Pipeline::default() }
+    }
+
+    /// Returns the next due time after Airflow has reported minute 60, and then `next_run` at minute `now`.
+    fn next_due(
+        mut records: Pipeline,
+        rescheduled_at: Option<u64>,
+        next_run: u64,
+        now: u64,
+    ) -> Option<UnixMillis> {
+        let due_times = DueTimes::Moving(at(next_run));
+        let dag = Definition { due_times, rescheduled_at: rescheduled_at.map(at), ..Definition::default() };
+        records.next_due = Some(at(60));
+        dag.describe(&mut records, None, at(now));
+        records.next_due
+    }
+
+    #[test]
+    fn a_reported_time_without_a_run_stays_due_when_airflow_moves_into_the_future() {
+        let earlier_run = (Trigger::Schedule, 0, 0);
+        let rows: [(&str, &[_], _, _, _); 9] = [
+            ("a new DAG waits for an asset", &[], None, 70, 60),
+            ("a person has tried the new DAG", &[(Trigger::Manual, 50, 50)], None, 70, 60),
+            ("the start date moves", &[earlier_run], None, 70, 60),
+            ("the schedule changed earlier", &[earlier_run], Some(30), 70, 60),
+            ("the schedule has changed since", &[earlier_run], Some(61), 70, 120),
+            ("the time had not come", &[earlier_run], None, 59, 120),
+            ("it had its run", &[(Trigger::Schedule, 60, 60)], None, 70, 120),
+            ("its run's interval ended earlier", &[(Trigger::Schedule, 30, 60)], None, 70, 120),
+            ("a manual run took the date", &[earlier_run, (Trigger::Manual, 50, 50)], None, 70, 120),
+        ];
+        for (case, runs, rescheduled_at, now, expected) in rows {
+            assert_eq!(next_due(with_runs(runs), rescheduled_at, 120, now), Some(at(expected)), "{case}");
+        }
+    }
+
+    #[test]
+    fn a_time_from_before_the_creation_or_a_resume_does_not_hide_the_next_one() {
+        let pause = Pause { during: Interval { start: at(50), end: Some(at(65)) }, is_by_quorate: false };
+        let resumed = Pipeline { pauses: vec![pause], ..Pipeline::default() };
+        let created = Pipeline { created: Some(at(65)), ..Pipeline::default() };
+        for records in [resumed, created] {
+            for now in [110, 130] {
+                assert_eq!(next_due(records.clone(), None, 120, now), Some(at(120)), "{records:?} at {now}");
+            }
+        }
+    }
 }

@@ -13,6 +13,8 @@ use quorate_types::{Millis, UnixMillis};
 const OFFSET_QUARTERS: std::ops::RangeInclusive<i32> = -48..=56;
 /// The seconds by which daylight saving time changes an offset.
 const CLOCK_CHANGE_SECONDS: i32 = 3_600;
+/// What precedes the schedule in the summary of a timetable that also has assets, which Airflow 2 calls datasets.
+const ASSET_PREFIXES: [&str; 3] = ["Asset and ", "Asset or ", "Dataset or "];
 
 /// The times at which a schedule is known to have been due.
 #[derive(Clone, Copy)]
@@ -24,6 +26,7 @@ pub(super) struct KnownDueTimes {
 /// Returns the first time after `start` at which `schedule` is due, but no later than the known next run.
 /// Returns `None` for a timetable that is neither a cron expression nor an interval.
 pub(super) fn first_due_after(schedule: &str, known: KnownDueTimes, start: UnixMillis) -> Option<UnixMillis> {
+    let schedule = ASSET_PREFIXES.iter().find_map(|prefix| schedule.strip_prefix(prefix)).unwrap_or(schedule);
     if let Some(interval) = parse_interval(schedule) {
         // Step back from the next run by as many whole intervals as stay after `start`.
         let just_after_start = start.plus(Millis::new(1));
@@ -127,7 +130,11 @@ mod tests {
             ("0 9 1-7 * 1#1", "02T09:00", "09T09:00", None),
             ("0:00:00", "02T00:00", "08T00:00", None),
             ("0 0 * * * 30", "02T00:00", "08T00:00", None),
-            ("Asset or 0 0 * * *", "02T00:00", "08T00:00", None),
+            ("Asset and */5 * * * *", "02T10:00", "06T12:35", Some("02T10:05")),
+            ("Asset and 1:30:00", "02T00:00", "03T00:00", Some("02T01:30")),
+            ("Asset or 0 0 * * *", "02T00:00", "08T00:00", Some("03T00:00")),
+            ("Dataset or 0 0 * * *", "02T00:00", "08T00:00", Some("03T00:00")),
+            ("Asset", "02T00:00", "08T00:00", None),
             ("@once", "02T00:00", "08T00:00", None),
         ] {
             let known = KnownDueTimes { last_run: Some(march(last_run)), next_run: march(next_run) };
