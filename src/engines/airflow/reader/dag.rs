@@ -21,6 +21,8 @@ use quorate_types::{Millis, UnixMillis};
 const SAME_PARSE: Millis = Millis::from_secs(10);
 /// How long a DAG that Airflow has stopped loading is still named.
 const RECENTLY_LOADED: Millis = Millis::from_secs(30 * 86_400);
+/// The summaries of the timetables that never start a run.
+const NO_SCHEDULE: [&str; 2] = ["None", "PartitionedAtRuntime"];
 
 /// Sorts Airflow's DAGs into pipelines and recently vanished ones. Airflow marks a DAG as stale both when it
 /// was removed and when its file is broken, and only the broken ones remain pipelines.
@@ -125,7 +127,8 @@ fn to_definition(listed: ListedDag, load_error: Option<LoadError>) -> Definition
             .value
             .unwrap_or_else(|| format_interval(interval.days.unwrap_or(0), interval.seconds.unwrap_or(0)))
     });
-    let schedule = listed.timetable_summary.or(interval).filter(|summary| summary != "None");
+    let schedule =
+        listed.timetable_summary.or(interval).filter(|summary| !NO_SCHEDULE.contains(&summary.as_str()));
     let failure_limit = listed.max_consecutive_failed_dag_runs.and_then(|limit| u16::try_from(limit).ok());
     // Some versions erase `next_dagrun_run_after` while `max_active_runs` runs are open.
     let next_run = listed.next_dagrun_run_after.or(listed.next_dagrun_data_interval_end);
@@ -225,7 +228,9 @@ fn first_due_without_run(
 
 #[cfg(test)]
 mod tests {
-    use super::{Definition, DueTimes, Pipeline, Run, UnixMillis};
+    use serde_json::json;
+
+    use super::{Definition, DueTimes, Pipeline, Run, UnixMillis, to_definition};
     use quorate_pipelines::{Interval, Pause, RunState, Trigger};
 
     const fn at(minute: u64) -> UnixMillis {
@@ -271,6 +276,17 @@ mod tests {
         ];
         for (case, runs, rescheduled_at, now, expected) in rows {
             assert_eq!(next_due(with_runs(runs), rescheduled_at, 120, now), Some(at(expected)), "{case}");
+        }
+    }
+
+    #[test]
+    fn a_timetable_that_never_starts_a_run_is_no_schedule() {
+        for (summary, has_schedule) in
+            [("None", false), ("PartitionedAtRuntime", false), ("Partitioned Asset", true)]
+        {
+            let listed =
+                serde_json::from_value(json!({"dag_id": "etl", "timetable_summary": summary})).unwrap();
+            assert_eq!(to_definition(listed, None).schedule.is_some(), has_schedule, "{summary}");
         }
     }
 
