@@ -288,8 +288,7 @@ pub(crate) fn guide_commands(heading: &str, own: &[(&str, &str)]) -> Vec<String>
 pub(crate) fn whole_guide_commands(heading: &str, own: &[(&str, &str)]) -> Vec<String> {
     let page = include_str!("../../../docs/deploy.md");
     let below = page.split(&format!("## {heading}\n")).nth(1).expect("the heading is there");
-    let block =
-        below.split("```").nth(1).and_then(|block| block.strip_prefix("sh\n")).expect("commands follow");
+    let block = below.split("```").find_map(|block| block.strip_prefix("sh\n")).expect("commands follow");
     let typed = own.iter().fold(block.to_owned(), |text, (example, own)| text.replace(example, own));
     typed
         .lines()
