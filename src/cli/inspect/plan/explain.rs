@@ -10,10 +10,7 @@ use std::{
 
 use serde::Serialize;
 
-use super::{
-    focus::select_instances_to_omit,
-    source::{LoadedBundle, PlanName},
-};
+use super::{focus::select_instances_to_omit, source::LoadedBundle};
 use crate::common::proposals::ProposalEvent;
 use crate::{ExitCode, Failure, output::CliOutput};
 use quorate_api::proposals::ProposalStatus;
@@ -97,8 +94,7 @@ fn print_source_proposal(plan: &Plan, snapshot: &Snapshot<'_>, output: CliOutput
 /// Returns whether the user selected this one plan, by its digest or with `--plan`.
 fn is_selected(plan: &Plan, loaded: &LoadedBundle) -> bool {
     match &loaded.name {
-        Some(name @ PlanName::Digest(_)) => name.matches_plan(plan.seq, Digest::of(&plan.to_bytes())),
-        Some(PlanName::Cycle(_)) => false,
+        Some(name) => name.matches_digest(Digest::of(&plan.to_bytes())),
         None => loaded.certified.as_deref().is_some_and(|body| body == plan.to_bytes()),
     }
 }

@@ -19,7 +19,7 @@ use quorate_documents::plan::Plan;
 use quorate_plan::{EvidenceBundle, MAX_BUNDLE_BYTES};
 use quorate_types::{CycleNumber, Digest, Envelope, MAX_ENVELOPE_BYTES, from_strict_json};
 
-/// The minimum length of a digest prefix. A shorter one could be a cycle number or match another plan.
+/// The minimum length of a digest prefix. A shorter one could easily match another plan.
 const MIN_DIGEST_DIGITS: usize = 6;
 
 /// A reference to a plan, as given on the command line.
@@ -29,12 +29,15 @@ pub(super) enum PlanName {
     Digest(String),
     /// The control cycle that produced the plan.
     Cycle(CycleNumber),
+    /// A number that is also a valid digest prefix. It matches the plans of both readings, so a command that
+    /// needs one plan fails if they select different ones.
+    CycleOrDigest(CycleNumber),
 }
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "expected at least the first {MIN_DIGEST_DIGITS} hexadecimal digits of the plan's digest, or a control \
-    cycle number with fewer digits"
+    cycle number"
 )]
 pub(super) struct InvalidPlanName;
 
@@ -42,11 +45,14 @@ impl FromStr for PlanName {
     type Err = InvalidPlanName;
 
     fn from_str(text: &str) -> Result<Self, InvalidPlanName> {
-        // A longer number could also be the start of a digest, and is read as one.
-        if text.len() < MIN_DIGEST_DIGITS
-            && let Ok(number) = text.parse()
-        {
-            return Ok(Self::Cycle(CycleNumber::new(number)));
+        if let Ok(cycle) = text.parse().map(CycleNumber::new) {
+            if text.len() < MIN_DIGEST_DIGITS {
+                return Ok(Self::Cycle(cycle));
+            }
+            // Cycle numbers are printed without leading zeros, so `012345` is only a digest prefix.
+            if text == cycle.to_string() {
+                return Ok(Self::CycleOrDigest(cycle));
+            }
         }
         // Abbreviated digests are printed with two trailing dots, which may be pasted with them.
         let digits = text.trim_end_matches("..");
@@ -65,15 +71,22 @@ impl fmt::Display for PlanName {
         match self {
             Self::Digest(digits) => write!(f, "with the digest prefix {digits}"),
             Self::Cycle(cycle) => write!(f, "from control cycle {cycle}"),
+            Self::CycleOrDigest(number) => write!(f, "with the cycle number or digest prefix {number}"),
         }
     }
 }
 
 impl PlanName {
     pub(super) fn matches_plan(&self, seq: CycleNumber, digest: Digest) -> bool {
+        let matches_cycle = matches!(self, Self::Cycle(cycle) | Self::CycleOrDigest(cycle) if *cycle == seq);
+        matches_cycle || self.matches_digest(digest)
+    }
+
+    pub(super) fn matches_digest(&self, digest: Digest) -> bool {
         match self {
             Self::Digest(digits) => digest.to_string().starts_with(digits),
-            Self::Cycle(cycle) => seq == *cycle,
+            Self::CycleOrDigest(number) => digest.to_string().starts_with(&number.to_string()),
+            Self::Cycle(_) => false,
         }
     }
 }
@@ -166,7 +179,9 @@ pub(super) async fn fetch_plan_and_bundle(source: &BundleSource) -> Result<Loade
     let is_ambiguous = matching.iter().any(|(other, _)| other.evidence != plan.evidence);
     if is_ambiguous {
         let error = anyhow::anyhow!("{url} serves {} plans {name}", matching.len());
-        return Err(Failure::operation_error(error).with_hint("give more digits of the digest"));
+        return Err(
+            Failure::operation_error(error).with_hint("select one plan by its digest, with more digits")
+        );
     }
 
     let bytes = replica.fetch_bundle(plan.evidence).await?;
@@ -207,7 +222,7 @@ async fn fetch_matching_plans(
 #[cfg(test)]
 mod tests {
     use super::PlanName;
-    use quorate_types::CycleNumber;
+    use quorate_types::{CycleNumber, Digest};
 
     #[test]
     fn a_plan_is_named_by_its_digest_or_its_cycle() {
@@ -217,7 +232,10 @@ mod tests {
             ("99999", Ok(PlanName::Cycle(CycleNumber::new(99_999)))),
             ("de52591a", digest("de52591a")),
             ("de52591a..", digest("de52591a")),
-            ("123456", digest("123456")),
+            ("100000", Ok(PlanName::CycleOrDigest(CycleNumber::new(100_000)))),
+            ("123456..", digest("123456")),
+            ("012345", digest("012345")),
+            ("123456789012345678901", digest("123456789012345678901")),
         ];
         for (text, expected) in cases {
             assert_eq!(text.parse::<PlanName>(), expected, "{text}");
@@ -227,6 +245,27 @@ mod tests {
                 wrong.parse::<PlanName>().is_err_and(|error| error.to_string().contains("first 6")),
                 "{wrong}"
             );
+        }
+    }
+
+    #[test]
+    fn a_long_number_matches_both_its_cycle_and_a_digest_that_starts_with_it() {
+        let plans = [(123_456, "aaaaaa"), (7, "123456"), (4_294_967_303, "bbbbbb"), (8, "654321")];
+        let cases: [(&str, &[u64]); 5] = [
+            ("4294967303", &[4_294_967_303]),
+            ("654321", &[8]),
+            // `plan approve` refuses a name that matches two plans.
+            ("123456", &[123_456, 7]),
+            ("123456..", &[7]),
+            ("999999", &[]),
+        ];
+        for (text, expected) in cases {
+            let name: PlanName = text.parse().expect("the name is valid");
+            let matching = plans.iter().filter(|(seq, prefix)| {
+                let digest: Digest = format!("{prefix:f<64}").parse().expect("it has 64 hexadecimal digits");
+                name.matches_plan(CycleNumber::new(*seq), digest)
+            });
+            assert_eq!(Vec::from_iter(matching.map(|(seq, _)| *seq)), expected, "{text}");
         }
     }
 }
