@@ -204,6 +204,35 @@ impl Definition {
         self.rescheduled_at = if has_changed { Some(now) } else { earlier.rescheduled_at };
     }
 
+    /// Replaces the success that a reader has inferred in `runs` with the run that it really was, if the
+    /// `observed` runs of earlier reads show that. The later runs that the inference had covered are owed again.
+    ///
+    /// For example, a CronJob's run of 01:00 succeeds at 02:10, and its run of 02:00 fails. Once both Jobs are
+    /// deleted, only the time 02:10 remains, which looks like a success of 02:00.
+    pub fn identify_deleted_success(runs: &mut Runs, observed: &Runs) {
+        let Some(inferred) = runs.iter().find(|run| run.id == DELETED_SUCCESS).cloned() else { return };
+        let Some(success) = find_observed_run(&inferred, runs, observed) else { return };
+        // The rule would count a manual success as a repair, but the runs before it are no longer known.
+        if !success.is_automatic() {
+            return;
+        }
+        runs.retain(|run| run.id != DELETED_SUCCESS);
+        runs.insert(Run { state: inferred.state, ..success.clone() });
+        for run in observed.automatic().filter(|run| success.due < run.due && run.due <= inferred.due) {
+            if runs.automatic().any(|listed| listed.due == run.due) {
+                continue;
+            }
+            match run.state {
+                RunState::Failed { .. } => runs.insert(run.clone()),
+                // It is gone, and its success would have been the newest.
+                RunState::Open => {
+                    runs.insert(Run { state: RunState::Failed { ended: run.queued }, ..run.clone() });
+                }
+                RunState::Succeeded { .. } | RunState::Missed => {}
+            }
+        }
+    }
+
     /// Adds a missed run for each of the `lost` due times, unless it has a record or an automatic run may have
     /// succeeded since. `lost` has the due times of the runs that a watcher saw fail or be missed.
     ///
@@ -365,6 +394,24 @@ impl Definition {
             None => self.blocking_run(runs).map(|run| Cause::BlockedByRun(bounded_text(&run.id))),
         }
     }
+}
+
+/// Returns the run among those `observed` earlier whose success was `inferred`. `listed` has the current runs.
+fn find_observed_run<'a>(inferred: &Run, listed: &Runs, observed: &'a Runs) -> Option<&'a Run> {
+    if let Some(same_end) = observed.iter().rfind(|run| run.state == inferred.state) {
+        return Some(same_end);
+    }
+    // No read saw the success. The reader's estimate, the last scheduled run, holds unless that has failed.
+    let last_scheduled = observed.automatic().chain(listed.automatic()).filter(|run| {
+        // A reader puts a success 1 ms after a failure that it may have repaired.
+        run.due <= inferred.due && inferred.due.since(run.due) <= Millis::new(1)
+    });
+    last_scheduled.filter_map(Run::failed_at).next()?;
+    // It was then a run that was open, and has been deleted since.
+    observed.iter().rfind(|run| {
+        let is_deleted = listed.iter().all(|kept| kept.id != run.id);
+        run.state == RunState::Open && is_deleted && Some(run.queued) <= inferred.succeeded_at()
+    })
 }
 
 /// Returns whether `time` is exactly one of the due times of `timetables`.

@@ -168,9 +168,12 @@ fn to_definition(cron_job: &CronJob, jobs: &[&Job]) -> Definition {
         listed.add_deleted_failure(due);
     }
     // Missed runs count only from the oldest success that is kept: manual successes can push the automatic
-    // ones out of the history.
+    // ones out of the history. A deleted success needs no such bound: it counts as automatic, and a watcher
+    // may correct its due time.
+    let has_deleted_success = listed.runs.iter().any(|run| run.id == DELETED_SUCCESS);
     let oldest_success = listed.runs.iter().find(|run| run.succeeded_at().is_some());
-    let after = oldest_success.map_or_default(|run| run.due);
+    let after =
+        if has_deleted_success { UnixMillis::ZERO } else { oldest_success.map_or_default(|run| run.due) };
     Definition {
         is_paused: spec.suspend,
         schedule: Some(describe_schedule(&spec.schedule, spec.time_zone.as_deref())),

@@ -259,7 +259,13 @@ impl Entry {
         outages: &[Interval],
         now: UnixMillis,
     ) -> Self {
-        self.records.runs = history.runs;
+        let mut observed = std::mem::replace(&mut self.records.runs, history.runs);
+        // After a restart, only the remembered runs are left.
+        let remembered_failure = self.remembered_failure.iter().map(|(run, _)| run);
+        for run in self.remembered_successes.iter().chain(remembered_failure) {
+            observed.insert(run.clone());
+        }
+        Definition::identify_deleted_success(&mut self.records.runs, &observed);
         self.add_deleted_runs(history.omits_owed_runs);
         self.planned = history.planned;
         self.is_stale = false;

@@ -308,6 +308,36 @@ fn successes_that_manual_ones_displace_between_two_reads_are_not_owed() {
 }
 
 #[test]
+fn a_slow_success_does_not_hide_the_next_failure_once_its_job_is_deleted() {
+    // The run of minute 0 succeeds at minute 70, and that of minute 60 never does.
+    let list = |policy: &str, minute: u64, runs: &[(u64, char)]| {
+        let [mut lists, _] = cron_lists(HOURLY, NOW + 60, runs);
+        lists["cronjobs"][0]["spec"]["concurrencyPolicy"] = json!(policy);
+        lists["cronjobs"][0]["status"]["lastSuccessfulTime"] = json!((minute >= 70).then(|| time(NOW + 70)));
+        if runs.first() == Some(&(NOW, 's')) {
+            lists["jobs"][0]["status"]["completionTime"] = json!(time(NOW + 70));
+        }
+        [lists]
+    };
+    let failed = (NOW + 60, 'f');
+    let rows = [
+        ("both are deleted", "Allow", 71, vec![(NOW, 's')], vec![]),
+        ("the delayed run fails", "Forbid", 71, vec![(NOW, 's'), failed], vec![]),
+        ("no read sees it fail", "Forbid", 71, vec![(NOW, 's'), (NOW + 60, 'r')], vec![]),
+        ("no read sees the success", "Allow", 69, vec![(NOW, 'r'), failed], vec![failed]),
+    ];
+    for (situation, policy, minute, seen, kept) in rows {
+        let first = read(&FleetMemory::default(), &list(policy, minute, &seen), NOW + minute);
+        let deleted = poll(first, &list(policy, 72, &kept), NOW + 72);
+        let restarted = read(&deleted.memory, &list(policy, 73, &kept), NOW + 73);
+        for fleet in [deleted, restarted] {
+            let debt = fleet.entries["data/etl"].verdict().unwrap().debt.as_ref();
+            assert_eq!(debt.map(|debt| debt.oldest_due), Some(at(NOW + 60)), "{situation}");
+        }
+    }
+}
+
+#[test]
 fn missed_runs_are_forgotten_if_a_deleted_workflow_may_have_succeeded_since() {
     let [_, stopped] = cron_lists(HOURLY, NOW, &[(NOW, 's')]);
     let paging = read(&FleetMemory::default(), &[stopped], NOW + 185);
