@@ -323,15 +323,16 @@ impl Definition {
         if due > now || self.is_paused {
             return false;
         }
+        let newest_success = runs.automatic_successes().next_back().map_or_default(|run| run.due);
+        // The engine skips a time on purpose while another run is open. That is an excuse only if the run
+        // succeeds, or has a clock of its own. A manual run or a backfill of an old time has none.
         let explains_gap = |run: &Run| {
-            // The engine skips a time on purpose while another run is open.
-            let was_open_then = run.ready_since() <= due && run.ended_at().is_some_and(|ended| ended > due);
-            // A manual run that is still open is no excuse, because nothing else would show that it hangs.
-            let is_open_now = run.is_automatic() && run.state == RunState::Open;
-            // Compare with the run's start, because `due` can include jitter, which the run's own due time
-            // lacks.
-            let has_started_since = run.is_automatic() && run.ready_since() >= due;
-            was_open_then || is_open_now || has_started_since
+            let has_succeeded_across = run.ready_since() <= due && run.succeeded_at() > Some(due);
+            let is_owed_or_newest_success = run.is_automatic() && run.due >= newest_success;
+            // Compare with the run's start and end, because `due` can include jitter, which the run's own due
+            // time lacks.
+            let was_active_since = run.ready_since() >= due || run.ended_at().is_none_or(|ended| ended > due);
+            has_succeeded_across || (is_owed_or_newest_success && was_active_since)
         };
         !runs.iter().any(explains_gap)
     }

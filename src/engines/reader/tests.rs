@@ -51,6 +51,14 @@ fn workflow(due: u64, phase: &str) -> Value {
     json!({"metadata": metadata, "status": {"phase": phase, "finishedAt": time(due + 1)}})
 }
 
+fn execution(id: &str, due: &str, started: u64, closed: Option<u64>, status: &str) -> Value {
+    json!({
+        "execution": {"workflowId": id}, "startTime": time(started), "closeTime": closed.map(time),
+        "status": format!("WORKFLOW_EXECUTION_STATUS_{status}"),
+        "searchAttributes": {"indexedFields": {"TemporalScheduledStartTime": due}},
+    })
+}
+
 #[test]
 fn a_cron_job_pages_although_its_failed_jobs_are_deleted() {
     let lists = |changed, last, jobs: &[Value]| {
@@ -143,22 +151,27 @@ fn a_schedule_owes_a_time_that_it_named_and_then_passed_over() {
 }
 
 #[test]
-fn a_manual_run_excuses_a_named_time_only_if_it_was_open_then() {
+fn another_run_excuses_a_named_time_only_if_it_is_owed_or_succeeds_across_it() {
     let list = |next, minute, executions: &[Value]| {
         let info = json!({"spec": {"interval": [{"interval": "3600s"}]}, "futureActionTimes": [time(next)]});
         let lists = json!({"schedules": [{"scheduleId": "etl", "info": info}], "executions": executions});
         translate_lists(lists.to_string().as_bytes(), at(minute)).pop().expect("the lists are valid")
     };
-    for (started, owed) in [(50, 120), (65, 60)] {
-        let manual = json!({
-            "execution": {"workflowId": "manual"}, "startTime": time(started), "closeTime": time(70),
-            "status": "WORKFLOW_EXECUTION_STATUS_FAILED",
-            "searchAttributes": {"indexedFields": {"TemporalScheduledStartTime": time(started).replace(":00Z", ":07Z")}},
-        });
-        let (definition, mut records) = list(120, 75, &[manual]);
+    let by_hand = |minute| time(minute).replace(":00Z", ":07Z");
+    let rows = [
+        ("a manual run succeeds", execution("other", &by_hand(50), 50, Some(70), "COMPLETED"), 120),
+        ("a manual run starts later", execution("other", &by_hand(65), 65, Some(70), "COMPLETED"), 60),
+        ("a manual run is terminated", execution("other", &by_hand(50), 50, Some(70), "TERMINATED"), 60),
+        ("an owed run hangs", execution("other", &time(50), 50, None, "RUNNING"), 120),
+        ("an old time's backfill hangs", execution("other", &time(0), 50, None, "RUNNING"), 60),
+        ("an old time's backfill fails later", execution("other", &time(0), 65, Some(70), "FAILED"), 60),
+    ];
+    for (situation, other, owed) in rows {
+        let success = execution("success", &time(10), 10, Some(11), "COMPLETED");
+        let (definition, mut records) = list(120, 75, &[success, other]);
         records.next_due = Some(at(60));
         definition.describe(&mut records, None, at(75));
-        assert_eq!(records.next_due, Some(at(owed)), "started at minute {started}");
+        assert_eq!(records.next_due, Some(at(owed)), "{situation}");
     }
 }
 
@@ -203,19 +216,12 @@ fn a_deleted_workflow_is_owed_only_if_it_cannot_have_succeeded() {
 
 #[test]
 fn a_workflow_s_retries_are_one_run_and_do_not_restart_its_clock() {
-    let execution = |id: &str, due: String, started, closed: Option<u64>, status: &str| {
-        json!({
-            "execution": {"workflowId": id}, "startTime": time(started), "closeTime": closed.map(time),
-            "status": format!("WORKFLOW_EXECUTION_STATUS_{status}"),
-            "searchAttributes": {"indexedFields": {"TemporalScheduledStartTime": due}},
-        })
-    };
     let lists = json!({
         "schedules": [{"scheduleId": "etl", "info": {"spec": {"interval": [{"interval": "3600s"}]}}}],
         "executions": [
-            execution("retried", time(60), 90, None, "RUNNING"),
-            execution("retried", time(60), 60, Some(90), "FAILED"),
-            execution("triggered", time(70).replace(":00Z", ":07Z"), 70, Some(71), "COMPLETED"),
+            execution("retried", &time(60), 90, None, "RUNNING"),
+            execution("retried", &time(60), 60, Some(90), "FAILED"),
+            execution("triggered", &time(70).replace(":00Z", ":07Z"), 70, Some(71), "COMPLETED"),
         ],
     });
     let runs =
