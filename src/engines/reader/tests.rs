@@ -176,6 +176,19 @@ fn another_run_excuses_a_named_time_only_if_it_is_owed_or_succeeds_across_it() {
 }
 
 #[test]
+fn neither_a_child_nor_a_backfill_of_a_future_time_hides_a_failure() {
+    let mut child = execution("etl-load", &time(60), 60, Some(61), "COMPLETED");
+    child["parentExecution"] = json!({"workflowId": "etl"});
+    for other in [child, execution("backfill", &time(6_000), 30, Some(31), "COMPLETED")] {
+        let lists = json!({
+            "schedules": [{"scheduleId": "etl", "info": {"spec": {"interval": [{"interval": "3600s"}]}}}],
+            "executions": [execution("etl", &time(60), 60, Some(62), "FAILED"), other],
+        });
+        assert_eq!(status(&lists, 65), Status::Warning, "{other}");
+    }
+}
+
+#[test]
 fn a_ttl_excuses_gaps_only_if_a_success_in_them_could_have_expired() {
     for (ttl_minutes, expected) in [(7 * 24 * 60, Status::Page), (30, Status::Warning)] {
         let mut cron = hourly(0, &json!({"lastScheduledTime": time(240), "succeeded": 1, "failed": 3}));

@@ -8,7 +8,7 @@ use std::{
 };
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
-use serde::Deserialize;
+use serde::{Deserialize, de::IgnoredAny};
 use serde_json::Value;
 
 use crate::{
@@ -16,11 +16,13 @@ use crate::{
     reader::{Definition, DueTimes, Retention, bounded_labels, definition::to_tag, time::Time},
 };
 use quorate_pipelines::{Labels, Run, RunState, Runs, Trigger};
-use quorate_types::UnixMillis;
+use quorate_types::{Millis, UnixMillis};
 
 /// The value of a setting that a payload codec has encoded, or that is not text. No setting accepts it, so it is
 /// quoted in the warning about an invalid tag.
 const UNREADABLE_SETTING: &str = "(encoded or not text; set it in [[pipeline]] instead)";
+/// How long before its due time a scheduled run can seem to start, because the servers' clocks differ.
+const MAX_CLOCK_SKEW: Millis = Millis::from_secs(60);
 
 /// One page of Schedules or of workflow executions. Temporal leaves out what is empty.
 #[derive(Debug, Deserialize)]
@@ -96,6 +98,8 @@ pub(in crate::reader) struct Action {
 #[serde(rename_all = "camelCase")]
 pub(in crate::reader) struct Execution {
     execution: WorkflowId,
+    /// Set for a child workflow, which can have a copy of its parent's search attributes.
+    parent_execution: Option<IgnoredAny>,
     start_time: Time,
     pub(in crate::reader) close_time: Option<Time>,
     status: String,
@@ -214,11 +218,13 @@ impl Execution {
 }
 
 /// Joins the executions of each workflow ID into one run: its retries, its resets and those that continue it.
+/// Child workflows are left out, because no Schedule has started them.
 pub(in crate::reader) fn to_runs<'a>(
     schedule: &Definition,
     executions: impl IntoIterator<Item = &'a Execution>,
 ) -> Runs {
     let mut oldest_first = Vec::from_iter(executions);
+    oldest_first.retain(|execution| execution.parent_execution.is_none());
     oldest_first.sort_by_key(|execution| (execution.start_time, execution.close_time));
     let mut runs: BTreeMap<&String, Run> = BTreeMap::new();
     for execution in oldest_first {
@@ -230,8 +236,8 @@ pub(in crate::reader) fn to_runs<'a>(
             .filter(|earlier| earlier.ended_at().is_none_or(|ended| is_same_moment(ended, started)));
         let queued = continued.map_or(started, |earlier| earlier.queued);
         let state = to_state(&execution.status, execution.close_time.map_or(started, |time| time.0));
-        let due = execution.due();
-        runs.insert(id, Run { id: id.clone(), trigger: to_trigger(schedule, due), due, queued, state });
+        let (trigger, due) = classify_start(schedule, execution.due(), queued);
+        runs.insert(id, Run { id: id.clone(), trigger, due, queued, state });
     }
     runs.into_values().collect()
 }
@@ -251,8 +257,18 @@ impl Action {
         let suffix = id.get(id.len().saturating_sub("2026-01-01T00:00:00Z".len())..).unwrap_or_default();
         let due = Time::deserialize(Value::from(suffix)).unwrap_or(self.schedule_time).0;
         let state = to_state(self.start_workflow_status.as_deref().unwrap_or_default(), queued);
-        Some(Run { id, trigger: to_trigger(schedule, due), due, queued, state })
+        let (trigger, due) = classify_start(schedule, due, queued);
+        Some(Run { id, trigger, due, queued, state })
     }
+}
+
+/// Returns the trigger and the due time of a run that claims to be `due` at a time, and started at `queued`.
+fn classify_start(schedule: &Definition, due: UnixMillis, queued: UnixMillis) -> (Trigger, UnixMillis) {
+    // Only a person's backfill starts early. With its due time, a success would hide every failure until then.
+    if due.since(queued) >= MAX_CLOCK_SKEW {
+        return (Trigger::Manual, queued);
+    }
+    (to_trigger(schedule, due), due)
 }
 
 /// Temporal does not mark a run that a person has triggered, but its due time is the second in which they did.
