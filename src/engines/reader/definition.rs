@@ -15,7 +15,7 @@ use crate::{
     facts::{Cause, LoadError, bounded_text},
 };
 use quorate_pipelines::{Labels, Pipeline, Run, RunState, Runs, Trigger};
-use quorate_types::{Millis, UnixMillis, Utc};
+use quorate_types::{Digest, Millis, UnixMillis, Utc};
 
 /// The most owners or tags to keep for one pipeline.
 const MAX_LABELS: usize = 100;
@@ -52,6 +52,10 @@ pub struct Definition {
     pub(crate) changed: Option<UnixMillis>,
     /// When a watcher last saw the schedule change. No missed run is inferred from before then.
     pub(crate) rescheduled_at: Option<UnixMillis>,
+    /// A digest of the fields whose change can cancel a named due time, if `schedule` does not show them all.
+    pub(crate) revision: Option<Digest>,
+    /// The due time that the engine named before the current one, if a change may have cancelled it.
+    pub(crate) cancelled_due: Option<UnixMillis>,
     /// The number of open runs at which the engine creates no further scheduled run.
     pub(crate) max_active_runs: Option<usize>,
     /// The number of failures in a row after which the engine pauses the pipeline by itself. Readers for Temporal and
@@ -198,10 +202,21 @@ impl Definition {
         Run { id: TRIGGER_RUN.to_owned(), trigger: Trigger::Event, due, queued: due, state }
     }
 
-    /// Records whether the schedule has changed since the `earlier` listing of this pipeline.
+    /// Records whether the schedule has changed since the `earlier` listing of this pipeline, and whether that
+    /// may have cancelled the due time that the engine named then.
     pub fn record_schedule_change(&mut self, earlier: &Self, now: UnixMillis) {
-        let has_changed = self.schedule != earlier.schedule;
+        let has_changed = self.schedule != earlier.schedule || self.revision != earlier.revision;
         self.rescheduled_at = if has_changed { Some(now) } else { earlier.rescheduled_at };
+        // Changes never excuse two passed times in a row, or frequent deploys could prevent a page for ever.
+        let has_excused_previous =
+            earlier.cancelled_due.is_some_and(|due| Some(due) <= earlier.rescheduled_at);
+        self.cancelled_due = if self.named_due() == earlier.named_due() {
+            earlier.cancelled_due
+        } else if has_changed && !has_excused_previous {
+            earlier.named_due()
+        } else {
+            None
+        };
     }
 
     /// Replaces the success that a reader has inferred in `runs` with the run that it really was, if the
@@ -277,7 +292,7 @@ impl Definition {
             DueTimes::Named(next) => match records.next_due {
                 // The engine has moved on from a time that it missed, so keep the one that it reported
                 // earlier.
-                Some(earlier) if self.is_missed(earlier, &records.runs, now) => Some(earlier),
+                Some(earlier) if self.is_missed(earlier, records, now) => Some(earlier),
                 Some(_) | None => unless_created(*next),
             },
             DueTimes::Moving(next) => {
@@ -317,12 +332,13 @@ impl Definition {
         }
     }
 
-    /// Returns whether the time `due` has passed without a run, and neither a pause nor another run explains
+    /// Returns whether the time `due` has passed without a run, and no pause, change or other run explains
     /// that.
-    fn is_missed(&self, due: UnixMillis, runs: &Runs, now: UnixMillis) -> bool {
-        if due > now || self.is_paused {
+    fn is_missed(&self, due: UnixMillis, records: &Pipeline, now: UnixMillis) -> bool {
+        if due > now || records.pause_at(due).is_some() || self.cancelled_due == Some(due) {
             return false;
         }
+        let runs = &records.runs;
         let newest_success = runs.automatic_successes().next_back().map_or_default(|run| run.due);
         // The engine skips a time on purpose while another run is open. That is an excuse only if the run
         // succeeds, or has a clock of its own. A manual run or a backfill of an old time has none.
@@ -347,6 +363,12 @@ impl Definition {
     #[must_use]
     pub const fn infers_missed_runs(&self) -> bool {
         matches!(self.due_times, DueTimes::SinceLastSuccess { .. })
+    }
+
+    /// Returns the next due time, if the engine names only that one and keeps no trace of it once it has passed.
+    #[must_use]
+    pub const fn named_due(&self) -> Option<UnixMillis> {
+        if let DueTimes::Named(next) = self.due_times { Some(next) } else { None }
     }
 
     /// Returns whether the newest attempt of its schedule or sensor to start a run has failed.

@@ -50,9 +50,9 @@ pub(crate) struct FleetMemory {
 struct PipelineMemory {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pauses: Vec<Pause>,
-    /// The due time of a run that the engine has not created. Airflow moves its own forward.
+    /// The due time of a run that the engine has not created. Airflow and Temporal move their own forward.
     #[serde(skip_serializing_if = "Option::is_none")]
-    missed: Option<UnixMillis>,
+    next_due: Option<UnixMillis>,
     #[serde(skip_serializing_if = "Option::is_none")]
     created: Option<UnixMillis>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -124,7 +124,7 @@ impl FleetMemory {
     pub(super) fn recall(&self, mut entry: Entry, previous: UnixMillis, now: UnixMillis) -> Entry {
         let Some(known) = self.pipelines.get(&entry.definition.id) else { return entry };
         entry.records.pauses.clone_from(&known.pauses);
-        entry.records.next_due = known.missed;
+        entry.records.next_due = known.next_due;
         entry.records.created = known.created;
         entry.reruns_after = known.reruns_after.unwrap_or_default();
         entry.remembered_successes.clone_from(&known.successes);
@@ -166,11 +166,14 @@ impl Fleet {
 impl PipelineMemory {
     /// Returns what must survive a restart of a listed pipeline.
     fn of(entry: &Entry, now: UnixMillis) -> Self {
+        // If the engine skips a named time while the watcher is down, nothing else shows that it was due.
+        let has_named_due = entry.definition.named_due().is_some();
         // The definition restores a pipeline that a load error hides, and reveals a changed schedule.
-        let is_needed_later = entry.definition.source.is_some() || entry.definition.infers_missed_runs();
+        let is_needed_later =
+            entry.definition.source.is_some() || entry.definition.infers_missed_runs() || has_named_due;
         Self {
             pauses: entry.records.pauses.clone(),
-            missed: entry.records.next_due.filter(|due| *due <= now),
+            next_due: entry.records.next_due.filter(|due| has_named_due || *due <= now),
             created: entry.records.created,
             successes: entry.remembered_successes.clone(),
             failure: entry.remembered_failure.clone(),

@@ -374,6 +374,43 @@ fn a_failure_stays_owed_after_the_engine_s_retention_has_deleted_it() {
 }
 
 #[test]
+fn a_named_time_is_owed_across_restarts_unless_a_pause_or_a_change_may_have_cancelled_it() {
+    let list = |minute: u64, fields: &Value| {
+        let next = time(NOW + minute - minute % 60 + 60);
+        let actions = json!([{"scheduleTime": time(NOW), "actualTime": time(NOW)}]);
+        let spec = json!({"structuredCalendar": [{"second": [{}]}]});
+        let mut info = json!({"spec": spec, "futureActionTimes": [next], "recentActions": actions});
+        info.as_object_mut().unwrap().extend(fields.as_object().unwrap().clone());
+        [json!({"schedules": [{"scheduleId": "etl", "info": info}]})]
+    };
+    let same = json!({});
+    let paused = json!({"paused": true});
+    let note = |text: &str| json!({"notes": text});
+    let new_spec = json!({"spec": {"structuredCalendar": [{"second": [{}], "hour": [{"start": 3}]}]}});
+    let rows = [
+        ("it is skipped", vec![(61, same.clone())], 60),
+        ("a pause covers it", vec![(59, paused.clone()), (61, same.clone())], 120),
+        ("an unseen pause covers it", vec![(61, note("resumed"))], 120),
+        ("a new spec removes it", vec![(61, new_spec.clone())], 120),
+        ("the Schedule is created again", vec![(61, json!({"recentActions": []}))], 120),
+        ("a new spec keeps it", vec![(59, new_spec.clone()), (61, new_spec.clone())], 60),
+        ("a new spec follows it", vec![(61, same.clone()), (62, new_spec)], 60),
+        ("a pause follows it", vec![(61, same.clone()), (62, paused), (63, same.clone())], 60),
+        ("every read finds a change", vec![(61, note("1")), (121, note("2")), (181, note("3"))], 120),
+    ];
+    for (situation, reads, owed) in rows {
+        let mut running = read(&FleetMemory::default(), &list(58, &same), NOW + 58);
+        let mut restarted = running.clone();
+        for (minute, fields) in reads {
+            running = poll(running, &list(minute, &fields), NOW + minute);
+            restarted = read(&restarted.memory, &list(minute, &fields), NOW + minute);
+        }
+        let next_due = [running, restarted].map(|fleet| fleet.entries["etl"].records.next_due);
+        assert_eq!(next_due, [Some(at(NOW + owed)); 2], "{situation}");
+    }
+}
+
+#[test]
 fn a_retry_that_polls_do_not_reach_pages_for_the_engine_and_not_for_the_pipeline() {
     let mut fleet = read(&FleetMemory::default(), &[dag("etl", &json!({}), "ssss", NOW)], NOW + 5);
     let error = ReadError { message: "it returned 500".to_owned() };

@@ -8,15 +8,15 @@ use std::{
 };
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
-use serde::{Deserialize, de::IgnoredAny};
-use serde_json::Value;
+use serde::{Deserialize, Serialize, de::IgnoredAny};
+use serde_json::{Value, json};
 
 use crate::{
     facts::bounded_text,
     reader::{Definition, DueTimes, Retention, bounded_labels, definition::to_tag, time::Time},
 };
 use quorate_pipelines::{Labels, Run, RunState, Runs, Trigger};
-use quorate_types::{Millis, UnixMillis};
+use quorate_types::{Digest, Millis, UnixMillis};
 
 /// The value of a setting that a payload codec has encoded, or that is not text. No setting accepts it, so it is
 /// quoted in the warning about an invalid tag.
@@ -55,28 +55,34 @@ pub(in crate::reader) struct ScheduleInfo {
     pub(in crate::reader) create_time: Option<Time>,
 }
 
-#[derive(Debug, Default, Deserialize)]
+#[derive(Debug, Default, Deserialize, Serialize)]
 #[serde(default, rename_all = "camelCase")]
 struct Spec {
     interval: Vec<Interval>,
     structured_calendar: Vec<Calendar>,
+    /// Read only to notice a change.
+    #[serde(flatten)]
+    other_fields: BTreeMap<String, Value>,
 }
 
 /// The durations are in seconds, such as `60s`.
-#[derive(Debug, Default, Deserialize)]
+#[derive(Debug, Default, Deserialize, Serialize)]
 #[serde(default)]
 struct Interval {
     interval: String,
     phase: Option<String>,
 }
 
-#[derive(Debug, Default, Deserialize)]
+#[derive(Debug, Default, Deserialize, Serialize)]
 #[serde(default)]
 struct Calendar {
     second: Vec<Range>,
+    /// Read only to notice a change.
+    #[serde(flatten)]
+    other_fields: BTreeMap<String, Value>,
 }
 
-#[derive(Debug, Default, Deserialize)]
+#[derive(Debug, Default, Deserialize, Serialize)]
 #[serde(default)]
 struct Range {
     start: u8,
@@ -151,6 +157,8 @@ impl Schedule {
         let tags = memo.fields.keys().filter_map(|key| memo.tag(key));
         // The list does not show the policy `pauseOnFailure`, but only its effect.
         let is_paused_by_failure = info.paused && info.notes.starts_with("paused due to workflow");
+        // A pause between two reads shows only in the note. A Schedule that was created again has no actions.
+        let revision = json!([info.spec, info.notes, info.recent_actions.is_empty()]).to_string();
         Definition {
             labels: Labels {
                 name: bounded_text(&schedule_id),
@@ -160,6 +168,7 @@ impl Schedule {
             id: schedule_id,
             is_paused: info.paused,
             schedule: info.spec.describe(),
+            revision: Some(Digest::of(revision.as_bytes())),
             retention: Retention::Days,
             // Assume the default overlap policy, which allows one run at a time. The list does not show it.
             max_active_runs: Some(1),
