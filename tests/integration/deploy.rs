@@ -147,6 +147,10 @@ fn check_scopes_and_suspension(parties: &mut Parties) {
     let resume = format!("resume --target {EXAMPLE_TARGET_ID}");
     parties.run(1, "stop --all --operator-key bot.key");
     parties.assert_fails(1, &format!("{resume} --operator-key bot.key"), 4, "scope");
+    for words in ["silence --all --for 1h --reason upgrade", "silence --all --end", "test-page"] {
+        parties.assert_fails(1, &format!("{words} --operator-key bot.key"), 4, "this key's scope");
+    }
+    parties.run(1, "silence --all --for 1s --reason upgrade");
     parties.assert_fails(0, "operator suspend bot --owner-key owner.key", 4, "p1");
     parties.run(1, "operator suspend bot --operator-key bot.key");
     assert_refused_everywhere(parties, &secret(parties, 1, "bot.key"));

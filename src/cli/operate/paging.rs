@@ -17,7 +17,10 @@ use crate::{
     output::CliOutput,
 };
 use quorate_api::{
-    paging::{SilenceRequest, SilenceResponse, TestPageRequest, TestPageResponse, TestPageResult},
+    paging::{
+        SilenceRequest, SilenceResponse, TestPageRequest, TestPageResponse, TestPageResult,
+        check_paging_scope,
+    },
     routes,
 };
 use quorate_client::{
@@ -41,7 +44,8 @@ Open pages end as silenced, and whatever is still wrong when the silence ends pa
 `quorate stop` prevents that. Prometheus alerts are not silenced. Each replica stores its own silences, and one that \
 belongs to another party is skipped.
 
-Exit codes: 0 each of your replicas has stored the change, 3 only some have, 1 none has, 4 all belong to other parties.";
+Exit codes: 0 each of your replicas has stored the change, 3 only some have, 1 none has, 4 all belong to other parties, \
+or your key may not stop every target.";
 
 const TEST_PAGE_EXAMPLES: &str = "\
 Examples:
@@ -50,7 +54,8 @@ Examples:
 This is a real page, which wakes the person on call. It ignores routes and silences, and ends by itself after two \
 minutes. A replica that belongs to another party is skipped.
 
-Exit codes: 0 every destination has accepted it, 3 only some have, 1 none has, 4 all replicas belong to other parties.";
+Exit codes: 0 every destination has accepted it, 3 only some have, 1 none has, 4 all replicas belong to other \
+parties, or your key may not stop every target.";
 
 /// Hold back pages and warnings during maintenance
 #[derive(Debug, clap::Args)]
@@ -197,9 +202,14 @@ async fn ask<T: DeserializeOwned + Send + 'static>(
     }
 
     let teams_watcher = WatcherClient::of_team(&senders.cluster.access).transpose();
-    let Connection { client, urls, .. } = senders.cluster.to_access().connect().await?;
+    let Connection { client, urls, roots, signer } = senders.cluster.to_access().connect().await?;
     let mut responses = Vec::new();
     if let Ok(Some(watcher)) = &teams_watcher {
+        // A watcher has no list of keys, so it cannot check the scope as a replica does.
+        if let (Some(roots), Some(signer)) = (&roots, &signer) {
+            let scope = roots.newest_root().operators().scope_of(signer.public().id());
+            check_paging_scope(scope).map_err(Failure::refusal_error)?;
+        }
         responses = post_to_each(&watcher.client, std::slice::from_ref(&watcher.url), path, request).await;
     }
     let has_asked_watcher = !responses.is_empty();

@@ -20,7 +20,7 @@ use crate::{
     parts::{address, card, named_link, notice, prose},
     watcher::{Incident, Pipelines},
 };
-use quorate_api::paging::SilenceRequest;
+use quorate_api::paging::{SilenceRequest, check_paging_scope};
 use quorate_explain::{remedies::pipeline_of, text::format_count};
 use quorate_html::{Tone, badge, date};
 use quorate_types::parse_duration;
@@ -99,7 +99,7 @@ fn describe(context: &Context, incident: &Incident) -> Html {
         @if let Some(until) = incident.silenced_until_ms { small { "Silenced until " (date(until)) } }
         div.actions {
             @if let Some(url) = link { a.button.small href=(url) rel="noreferrer" { "Open in the engine" } }
-            @if context.operator().is_some() && incident.silenced_until_ms.is_none() {
+            @if may_silence(context) && incident.silenced_until_ms.is_none() {
                 a.button.small href=(address("silence", &[("name", &incident.name)])) { "Silence" }
             }
         }
@@ -109,6 +109,15 @@ fn describe(context: &Context, incident: &Incident) -> Html {
 pub(crate) async fn ask(context: Context, subject: Result<Query<Subject>, QueryRejection>) -> Response {
     let entered = Entered { lasts: "2h".to_owned(), ..Entered::default() };
     context.respond(".", parameters(subject).map(|subject| form(&subject.name, &entered, None)))
+}
+
+/// Returns whether the console's operator may silence pages. The watcher has no list of keys, so it cannot
+/// check that itself.
+fn may_silence(context: &Context) -> bool {
+    let operators = context.link.roots.newest_root().operators();
+    context
+        .operator()
+        .is_some_and(|operator| check_paging_scope(operators.scope_of(operator.key.id())).is_ok())
 }
 
 /// Handles the submitted silence form. It returns to the overview, or shows the form again with the problem.
@@ -136,6 +145,12 @@ async fn submit_silence(
         |status, problem: &str| Box::new(Page { status, ..form(&name, entered, Some(problem)) });
     if context.operator().is_none() {
         return Err(show_form_again(StatusCode::FORBIDDEN, "This console is read-only."));
+    }
+    if !may_silence(context) {
+        return Err(show_form_again(
+            StatusCode::FORBIDDEN,
+            "A silence needs a key that may stop every target.",
+        ));
     }
     let duration_ms = parse_duration(entered.lasts.trim())
         .ok_or_else(|| show_form_again(StatusCode::BAD_REQUEST, "Give a duration, such as 30m or 2h."))?;

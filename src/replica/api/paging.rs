@@ -1,6 +1,6 @@
 //! `POST /v1/silences` and `POST /v1/test-page`: control this replica's own delivery of pages.
 //!
-//! Invariant: no party can silence the pages of another, or wake its people.
+//! Invariant: no party can silence the pages of another, or wake its people, and neither can a read-only key.
 
 use axum::{
     Extension, Json, Router,
@@ -11,7 +11,10 @@ use axum::{
 use super::{AgentApi, ApiError};
 use quorate_api::{
     keys::AuthenticatedKey,
-    paging::{SilenceRequest, SilenceResponse, TestPageRequest, TestPageResponse, TestPageResult},
+    paging::{
+        SilenceRequest, SilenceResponse, TestPageRequest, TestPageResponse, TestPageResult,
+        check_paging_scope,
+    },
     routes,
 };
 use quorate_explain::problems::{Subject, labels};
@@ -35,14 +38,15 @@ pub(super) fn router() -> Router<AgentApi> {
 
 #[cfg(test)]
 pub(super) fn describe(document: &mut super::OpenApiBuilder) {
-    let other_party = (403, "The key is not that of an operator of this replica's owner");
+    let forbidden =
+        (403, "The key is not that of an operator of this replica's owner who may stop every target");
     document
         .post("/v1/silences", "Hold back this replica's pages and warnings for a time, or end a silence")
         .json_request_body::<SilenceRequest>("The silence")
         .json_response::<SilenceResponse>(200, "The silence is stored")
         .error_responses(&[
             (400, "The request is malformed, or nothing has that name"),
-            other_party,
+            forbidden,
             (503, "The silence cannot be stored, or the replica is not running"),
         ]);
     document
@@ -51,7 +55,7 @@ pub(super) fn describe(document: &mut super::OpenApiBuilder) {
         .json_response::<TestPageResponse>(200, "The results")
         .error_responses(&[
             (400, "The request is malformed"),
-            other_party,
+            forbidden,
             (503, "The replica is not running"),
         ]);
 }
@@ -97,7 +101,7 @@ async fn post_test_page(
 }
 
 /// Returns the pager if the client may control it: its key must belong to this replica's owner or to one of
-/// that owner's operators.
+/// that owner's operators, and its scope must allow it.
 fn authorize(
     api: &AgentApi,
     own_pager: Option<Extension<OwnPager>>,
@@ -112,11 +116,13 @@ fn authorize(
         Some(operator) => Some(operator.owner.as_str()),
         None => operators.find_owner(key).map(|(name, _)| name),
     };
-    if key_owner == Some(&owner) {
-        Ok(pager)
-    } else {
-        Err(ApiError::Refused(format!("this replica belongs to {owner}, whose operators control its pages")))
+    if key_owner != Some(&owner) {
+        return Err(ApiError::Refused(format!(
+            "this replica belongs to {owner}, whose operators control its pages"
+        )));
     }
+    check_paging_scope(operators.scope_of(key)).map_err(|error| ApiError::Refused(error.to_string()))?;
+    Ok(pager)
 }
 
 /// Checks that `name`, which may have wildcards, matches something that can page. A mistyped name would
