@@ -200,7 +200,7 @@ impl fmt::Display for SuspendedEvent<'_> {
         write!(
             f,
             "the key of {} is suspended, confirmed by {} replicas\n  next: see what it did with `quorate history`; \
-             its stops and the agent keys that it bound remain",
+             its stops, its silences and the agent keys that it bound remain",
             self.operator, self.confirmed_by
         )
     }
