@@ -67,7 +67,7 @@ use quorate_execute::feed::{Feed, RestoredDocuments};
 use quorate_knowledge::{fold::RestoreError, log::change::FoldChange};
 use quorate_monitor::WindowResult;
 use quorate_runtime::clock;
-use quorate_types::{Height, ReplicaIndex, UnixMillis};
+use quorate_types::{Digest, Height, ReplicaIndex, UnixMillis};
 
 const LOG_TARGET: &str = "quorate::replica::control";
 
@@ -94,6 +94,12 @@ impl ControlRecoveryData {
     pub(crate) fn height(&self) -> Height {
         let base = self.checkpoint_record.as_ref().map_or(Height::ZERO, |record| record.checkpoint.height());
         self.blocks.last().map_or(base, |last| last.block.height())
+    }
+
+    /// Returns the digests of the checkpoint's block and of the committed blocks after it.
+    pub(crate) fn block_digests(&self) -> Vec<Digest> {
+        let base = self.checkpoint_record.iter().map(|record| record.checkpoint.checkpoint().block);
+        base.chain(self.blocks.iter().map(|committed| committed.block.id())).collect()
     }
 }
 
@@ -194,6 +200,10 @@ impl ControlTask {
         if let Some(torn) = torn {
             tracing::warn!(target: LOG_TARGET, ?torn, "truncated a partially written record at the end of the journal");
         }
+        // The replay can sign plans before the first tick has polled the store (STORE-10).
+        if self.store.progress().is_some_and(|store| store.may_lack_blocks) {
+            self.driver.update_conditions(&PolledConditions { may_lack_blocks: true, ..Default::default() });
+        }
         self.events.set_replaying(true);
         self.on_state_restored();
         self.feed.restore_documents(served);
@@ -241,6 +251,7 @@ impl ControlTask {
             is_key_in_use: !consensus.key_in_use.is_empty(),
             committed: consensus.height,
             stored: store.as_ref().map(|store| store.applied),
+            may_lack_blocks: store.as_ref().is_some_and(|store| store.may_lack_blocks),
         });
 
         let was_overloaded = self.driver.is_overloaded();

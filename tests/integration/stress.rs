@@ -5,6 +5,8 @@
 //! end of each test, its rows are compared with the rows that its journal implies. Invariant: the tests wait
 //! for conditions, never for a fixed time.
 
+mod only_replica;
+
 use std::{
     collections::BTreeMap,
     fs,

@@ -23,6 +23,8 @@ pub struct PolledConditions {
     pub committed: Height,
     /// The newest height in the database, if there is a database.
     pub stored: Option<Height>,
+    /// Whether the database may hold blocks that the journal has lost, and that no peer can supply.
+    pub may_lack_blocks: bool,
 }
 
 /// The conditions that keep a replica from reporting or signing.
@@ -35,7 +37,8 @@ pub struct BlockingConditions {
     pub is_silent: bool,
     /// The height at which a quorum certified a state that differs from the local one.
     pub diverged: Option<Height>,
-    /// Whether the database lags by more blocks than `database_lag_max_blocks`.
+    /// Whether the database lags by more blocks than `database_lag_max_blocks`, or may hold blocks that the
+    /// journal has lost.
     pub holds_plans: bool,
 }
 
@@ -67,7 +70,7 @@ impl SafetyGate {
     pub(crate) fn update_polled_blockers(&mut self, polled: &PolledConditions, clock_tolerance: Millis) {
         let database_lag_blocks =
             polled.stored.map_or(0, |stored| polled.committed.number().saturating_sub(stored.number()));
-        self.blockers.holds_plans = database_lag_blocks > self.store_lag_max;
+        self.blockers.holds_plans = database_lag_blocks > self.store_lag_max || polled.may_lack_blocks;
 
         // The clock is wrong if it differs too much from the peers', or has recently jumped forward.
         self.blockers.clock_off_ms =
@@ -168,6 +171,7 @@ mod tests {
         KeyInUse,
         /// The height stored in the database. The committed height in this test is 100.
         Stored(u64),
+        MayLackBlocks,
         AwaitState,
         Diverge,
         Install,
@@ -186,6 +190,7 @@ mod tests {
             GateInput::JournalLost => polled.is_journal_refused = true,
             GateInput::KeyInUse => polled.is_key_in_use = true,
             GateInput::Stored(height) => polled.stored = Some(Height::new(height)),
+            GateInput::MayLackBlocks => polled.may_lack_blocks = true,
             GateInput::AwaitState => return gate.await_state(),
             GateInput::Diverge => return gate.record_divergence(Height::new(64)),
             GateInput::Install => return gate.record_state_installed(),
@@ -196,7 +201,8 @@ mod tests {
     #[test]
     fn each_fault_blocks_only_the_operations_it_makes_unsafe_until_it_clears() {
         use GateInput::{
-            AwaitState, ClockOff, ClockStep, Diverge, Healthy, Install, JournalLost, KeyInUse, Stored,
+            AwaitState, ClockOff, ClockStep, Diverge, Healthy, Install, JournalLost, KeyInUse, MayLackBlocks,
+            Stored,
         };
         use WithheldEndorsements::{Everything, Nothing, Plans};
         // The steps, whether the replica may then fold, report and store, and what it withholds.
@@ -212,6 +218,8 @@ mod tests {
             (&[Stored(90)], [true, true, true], Nothing),
             (&[Stored(89)], [true, true, true], Plans),
             (&[Stored(89), Stored(101)], [true, true, true], Nothing),
+            (&[MayLackBlocks], [true, true, true], Plans),
+            (&[MayLackBlocks, Healthy], [true, true, true], Nothing),
             (&[Diverge, Healthy], [true, true, false], Everything),
             (&[Stored(89), Diverge], [true, true, false], Everything),
             (&[Stored(89), Diverge, Install], [true, true, true], Plans),

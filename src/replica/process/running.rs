@@ -540,6 +540,10 @@ fn start_store(
 ) -> Option<(StoreChannels, JoinHandle<StoreTaskResult>)> {
     let (store, writer, previous_epoch) = database?;
     let (task, channels) = StoreTask::new(store, cycle.clone(), height, inputs, previous_epoch);
+    // This precedes the control task's replay, which signs the plans that a crash has interrupted.
+    if let Some(writer) = &writer {
+        task.compare_newest_block(writer);
+    }
     Some((channels, tokio::spawn(task.run(writer))))
 }
 
@@ -607,6 +611,7 @@ async fn connect_database(
         max_gb: config.database_max_gb,
         journal: member.epochs.journal_path(epoch),
         journal_at_start: JournalPosition { epoch, signed, height: recovered.height() },
+        blocks_at_start: recovered.block_digests(),
     };
     let mut connection = connect_at_startup(&store).await?;
     // After an epoch change, the previous feed already has these documents.

@@ -520,7 +520,13 @@ fn store_lag(now: UnixMillis, stored: UnixMillis, began: UnixMillis) -> Millis {
 /// Returns why the database makes the replica not ready, with details: writes fail, or it lags too far.
 /// Returns `None` if neither applies.
 fn store_not_ready_reason(store: &StoreStatus) -> Option<(NotReadyReason, String)> {
-    let held = if store.holds_plans { "; no plans are signed until the database has caught up" } else { "" };
+    let held = if !store.holds_plans {
+        ""
+    } else if store.lag_heights > store.lag_max_heights {
+        "; no plans are signed until the database has caught up"
+    } else {
+        "; no plans are signed until the database shows that the journal is not an older copy"
+    };
     let behind = format!("behind by {} blocks{held}", store.lag_heights);
     match store.state {
         StoreState::Trouble(problem) => {

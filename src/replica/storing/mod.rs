@@ -19,6 +19,11 @@
 //! - **STORE-8** Catching up needs memory for a second replicated state. The queue frees most of its own
 //!   memory for that state, and stays small until the store has reached it. A replay under STORE-7 does not
 //!   shrink it.
+//! - **STORE-9** No peer can supply the blocks that a cluster's only replica has lost. So it stores each block with
+//!   a signed position that includes its votes for that block, and a journal without those votes is refused.
+//! - **STORE-10** That replica signs no plans until the database is empty, its newest block is in the journal, or
+//!   it has accepted a further block. Signed positions are not enough, because an older journal that runs while
+//!   the database is down overtakes them. A lower height proves nothing, because commit records are not synced.
 //!
 //! Invariants: blocks are stored in height order, each once. Memory use is bounded, however far the store
 //! lags.

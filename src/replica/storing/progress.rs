@@ -19,6 +19,8 @@ pub(crate) struct StoreProgress {
     pub(crate) state: StoreState,
     /// The error message of the current failure.
     pub(crate) failure: Option<String>,
+    /// Whether the database may hold blocks that the journal of a cluster's only replica has lost (STORE-10).
+    pub(crate) may_lack_blocks: bool,
     pub(crate) retries: u64,
     /// The number of daily tables dropped after the retention period.
     pub(crate) tables_dropped: u64,
@@ -27,13 +29,14 @@ pub(crate) struct StoreProgress {
 }
 
 impl StoreProgress {
-    pub(super) const fn new(height: Height) -> Self {
+    pub(super) const fn new(height: Height, may_lack_blocks: bool) -> Self {
         Self {
             applied: height,
             agreed_time: UnixMillis::ZERO,
             gap: None,
             state: StoreState::Connecting,
             failure: None,
+            may_lack_blocks,
             retries: 0,
             tables_dropped: 0,
             sweeps_failed: 0,

@@ -20,7 +20,7 @@ use quorate_cycle::JournalPosition;
 use quorate_knowledge::StoreFailureKind;
 use quorate_runtime::clock::{Stopwatch, wall_clock};
 use quorate_store::{ConnectError, DatabaseAddress, ExpectedContents, StoreIdentity, StoreWriter};
-use quorate_types::{Height, Millis, View};
+use quorate_types::{Digest, Height, Millis, View};
 
 const LOG_TARGET: &str = "quorate::replica::storing::startup";
 
@@ -60,6 +60,8 @@ pub(crate) struct StoreConfig {
     pub(crate) journal: PathBuf,
     /// The journal's position at startup, before this process signed anything.
     pub(crate) journal_at_start: JournalPosition,
+    /// The digests of the journal's newest checkpoint and of the blocks after it, at startup.
+    pub(crate) blocks_at_start: Vec<Digest>,
 }
 
 /// A database error that prevents a replica from starting or makes it exit.

@@ -103,6 +103,7 @@ pub(crate) struct StoreTask {
     /// Whether the journal has been compared with the database to check that the journal is not an outdated
     /// copy.
     is_journal_checked: bool,
+    is_only_replica: bool,
     /// The hour of agreed time in which the last retention sweep ran.
     last_sweep_hour: Option<u64>,
     /// The size of the certified heads stored since old heads were last deleted, or `None` if old heads must
@@ -151,8 +152,9 @@ impl StoreTask {
         let StoreTaskInputs { journal, consensus, injected_fault, stop } = inputs;
         let (queue, queued) = BlockQueueSender::new();
         let (head_sender, heads) = mpsc::channel(HEAD_QUEUE_CAPACITY);
+        let is_only_replica = cycle.committee.replicas().count() == 1;
         let (progress, progress_receiver) =
-            watch::channel(StoreProgress::new(config.outage.stored_height(height)));
+            watch::channel(StoreProgress::new(config.outage.stored_height(height), is_only_replica));
         let interval = cycle.genesis.parameters.checkpoint_interval;
         let breaker = SharedCircuitBreaker::new("database", RECONNECT_BACKOFF);
         let task = Self {
@@ -168,6 +170,7 @@ impl StoreTask {
             injected_fault,
             stop,
             is_journal_checked: false,
+            is_only_replica,
             last_sweep_hour: None,
             new_head_bytes: None,
             expects_tables: height > Height::ZERO,
@@ -195,6 +198,7 @@ impl StoreTask {
             let failure = match self.open_connection(startup_connection.take(), &mut stop).await {
                 ConnectOutcome::Connected(mut writer) => {
                     self.check_journal_once(&writer)?;
+                    self.compare_newest_block(&writer);
                     match self.run_write_loop(&mut writer, &mut attempt).await {
                         Ok(()) | Err(DisconnectReason::Stopped) => {
                             writer.close().await;
@@ -244,6 +248,14 @@ impl StoreTask {
             self.is_journal_checked = true;
         }
         Ok(())
+    }
+
+    /// Releases the plans if the database is empty, or if its newest block is in the journal (STORE-10).
+    pub(crate) fn compare_newest_block(&self, writer: &StoreWriter) {
+        let newest = writer.applied_height();
+        if newest.height == Height::ZERO || self.config.blocks_at_start.contains(&newest.digest) {
+            self.progress.send_modify(|progress| progress.may_lack_blocks = false);
+        }
     }
 
     /// Records a failure in the circuit breaker, which sets the backoff before the next connection. `attempt`
@@ -397,6 +409,7 @@ impl StoreTask {
             target: LOG_TARGET,
             first = %gap.first, last = %gap.last, "skipped blocks that are no longer in the journal; they will be missing from the database"
         );
+        self.compare_newest_block(writer);
         self.publish_progress(writer);
         Ok(())
     }
@@ -407,6 +420,14 @@ impl StoreTask {
         writer: &mut StoreWriter,
         blocks: &[Arc<PendingBlock>],
     ) -> Result<(), ConnectionFailure> {
+        if self.is_only_replica
+            && let Some(newest) = blocks.last()
+        {
+            // STORE-9: consensus publishes its status only periodically. If it hangs or has exited, the blocks
+            // are stored anyway, and STORE-10 covers them.
+            let published = self.consensus.wait_for(|status| status.height >= newest.height());
+            drop(timeout(PING_INTERVAL, published).await);
+        }
         // The database also stores how far this replica has signed, so that it can expose a lost journal
         // later.
         let signed = self.record_signed_position(writer);
@@ -415,6 +436,8 @@ impl StoreTask {
         let applied = writer.apply_with_records(&blocks, &records, signed).await;
         applied.map_err(|error| ConnectionFailure::from_error(error.failure_kind(), &error))?;
         self.source.record_stored(writer.applied_height().height);
+        // STORE-10: the database accepts only blocks that continue its own.
+        self.progress.send_modify(|progress| progress.may_lack_blocks = false);
         // From now on, an empty database means that someone has emptied it.
         self.expects_tables = true;
         self.emptied = None;
@@ -429,6 +452,9 @@ impl StoreTask {
     /// Passes the newest view and height that this replica has signed, according to its journal, to the
     /// database writer. Returns that view.
     fn record_signed_position(&self, writer: &mut StoreWriter) -> View {
+        // The status has no signature until the journal's first sync. Opening the journal has synced it too.
+        let at_start = self.config.journal_at_start.signed;
+        writer.record_signed_view(at_start.view, at_start.height);
         let consensus = self.consensus.borrow();
         writer.record_signed_view(consensus.signed, consensus.signed_height);
         consensus.signed
