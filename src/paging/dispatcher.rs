@@ -150,6 +150,13 @@ impl Dispatcher {
         self.state.outboxes.get(destination)?.pages.get(key)
     }
 
+    /// Returns whether no page is open, and every destination has confirmed the ends.
+    #[must_use]
+    pub fn have_all_pages_ended(&self) -> bool {
+        let mut pages = self.state.outboxes.values().flat_map(|outbox| outbox.pages.values());
+        pages.all(|page| page.ended.is_some() && page.is_current())
+    }
+
     #[must_use]
     pub fn silences(&self) -> &[Silence] {
         &self.state.silences

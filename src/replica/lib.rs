@@ -16,7 +16,7 @@ mod process;
 pub mod status;
 mod storing;
 
-use std::{fs, path::Path, sync::OnceLock};
+use std::{error::Error, fs, path::Path, sync::OnceLock};
 use tokio::sync::{mpsc, watch};
 
 pub use epochs::{
@@ -28,9 +28,13 @@ pub use epochs::{
 pub use error::ReplicaError;
 pub use observability::event::{ReplicaEvent, finding_details, format_observation};
 pub use poll_failure::{PollFailure, PollFailureFile};
+pub use process::exit::page_before_start;
 pub use storing::StoreStartError;
 
-use self::process::running::{CrossEpochState, ExitReason, ReplicaTasks, initial_status};
+use self::process::{
+    exit,
+    running::{CrossEpochState, ExitReason, ReplicaTasks, initial_status},
+};
 use quorate_api::status::StatusSnapshot;
 use quorate_config::{OnCallSettings, ReplicaConfig};
 use quorate_consensus_io::task::StartError;
@@ -77,10 +81,8 @@ impl Replica {
         let (event_sender, events) = mpsc::channel(EVENT_QUEUE_CAPACITY);
         let mut cross_epoch = CrossEpochState::new(config, on_call, &member, tracer, event_sender);
         let started = ReplicaTasks::start(config, &mut member, &mut cross_epoch, None).await;
-        if started.is_err() {
-            // Stopping the pager delivers its pending pages, so a replica that keeps failing to start still
-            // pages.
-            cross_epoch.pager.stop().await;
+        if let Err(error) = &started {
+            exit::stop_pager_after_refusal(&cross_epoch.pager, error).await;
         }
         let running = Some(started?);
         let status = cross_epoch.status.subscribe();
@@ -157,12 +159,11 @@ impl Replica {
         Ok(())
     }
 
-    /// Pages for the error with which the replica has stopped by itself. Call [`Self::stop`] afterwards.
+    /// Pages for the error that ends the replica, or ends its pages if it has left the cluster. Call
+    /// [`Self::stop`] afterwards.
     #[doc(hidden)]
-    pub async fn page_for_exit(&self, error: &ReplicaError) {
-        if !matches!(error, ReplicaError::Left { .. }) {
-            self.cross_epoch.pager.stop_for_error(quorate_runtime::causes::error_chain(error)).await;
-        }
+    pub async fn page_for_exit(&self, error: &(dyn Error + Send + Sync + 'static)) {
+        exit::stop_pager(&self.cross_epoch.pager, error).await;
     }
 
     /// Stops all tasks in data-flow order, so that accepted work is finished.

@@ -74,7 +74,7 @@ fn await_entry(cluster: &DevTestCluster, filter: &[&str], kind: &str) -> Value {
 }
 
 /// Starts a chat server that rejects its first message, and returns its URL and the messages that it accepts.
-fn start_chat_server() -> (String, Arc<Mutex<String>>) {
+pub(crate) fn start_chat_server() -> (String, Arc<Mutex<String>>) {
     let (listener, messages) =
         (TcpListener::bind("127.0.0.1:0").expect("the setup works"), Arc::new(Mutex::new(String::new())));
     let (url, received) =

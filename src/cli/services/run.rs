@@ -14,7 +14,9 @@ use crate::{
 use quorate_config::{OnCallSettings, ReplicaConfig, ReplicaFlags};
 use quorate_consensus::{HistoryOpenError, journal::JournalOpenError};
 use quorate_consensus_io::task::StartError;
-use quorate_replica::{Participation, Replica, ReplicaError, ReplicaEvent, StoreStartError, hand_over};
+use quorate_replica::{
+    Participation, Replica, ReplicaError, ReplicaEvent, StoreStartError, hand_over, page_before_start,
+};
 use quorate_runtime::{
     config_file::ConfigError,
     lifecycle::{listen_for_sighup, notify_ready, wait_for_reload_request, wait_for_shutdown_request},
@@ -58,22 +60,34 @@ pub async fn run(arguments: RunArgs, output: CliOutput) -> Result<ExitCode, Fail
         // This replica has left the committee, and must still hand over its last epoch's final record to the
         // next one. `refuse_start` does that below, once logging has started.
         Err(left @ ReplicaError::Left { .. }) => Err(left),
-        Err(error) => return Err(replica_failure(error)),
+        Err(error) => {
+            page_before_start(&config, on_call, &error).await;
+            return Err(replica_failure(error));
+        }
     };
-    let telemetry = telemetry::init(&telemetry::TelemetryConfig {
+    let telemetry_config = telemetry::TelemetryConfig {
         log_format: config.log,
         log_filter: arguments.log_filter,
         otlp_traces: config.otlp_traces.clone(),
         service_instance: participation.as_ref().map_or_else(|_| "leaver".to_owned(), Participation::name),
-    })
-    .map_err(Failure::config_error)?;
+    };
+    let telemetry = match telemetry::init(&telemetry_config) {
+        Ok(telemetry) => telemetry,
+        Err(error) => {
+            page_before_start(&config, on_call, &error).await;
+            return Err(Failure::config_error(error));
+        }
+    };
     for warning in config.warnings() {
         tracing::warn!(target: LOG_TARGET, "{warning}");
     }
 
     let mut shutdown = std::pin::pin!(wait_for_shutdown_request());
     let membership = match participation {
-        Err(left) => return refuse_start(left, &config, shutdown).await,
+        Err(left) => {
+            page_before_start(&config, on_call, &left).await;
+            return refuse_start(left, &config, shutdown).await;
+        }
         Ok(Participation::Member(membership)) => *membership,
         // A root names this replica, but its epoch has not started yet.
         Ok(Participation::Appointed(appointment)) => {
@@ -100,23 +114,39 @@ pub async fn run(arguments: RunArgs, output: CliOutput) -> Result<ExitCode, Fail
         }
     };
     let printer = event_printer(arguments.replica.config.as_deref(), output);
-    let exit_error = tokio::select! {
-        exit_error = replica.forward_events(printer, &mut shutdown) => exit_error?,
-        () = reloads => None,
+    let outcome = tokio::select! {
+        outcome = replica.forward_events(printer, &mut shutdown) => outcome,
+        () = reloads => Ok(None),
     };
 
-    if let Some(error) = &exit_error {
-        replica.page_for_exit(error).await;
+    match &outcome {
+        // A reader that closes the pipe has asked for the exit.
+        Ok(None) | Err(OutputError::Closed) => {}
+        Ok(Some(error)) => replica.page_for_exit(error).await,
+        Err(error @ (OutputError::Failed(_) | OutputError::Unencodable(_))) => {
+            replica.page_for_exit(error).await
+        }
     }
     replica.stop().await;
     telemetry.shutdown().await;
+    finish(outcome?, &config, output, shutdown).await
+}
+
+/// Returns the result for a replica that has run and stopped. One that has left the committee first completes
+/// its handover.
+async fn finish(
+    exit_error: Option<ReplicaError>,
+    config: &ReplicaConfig,
+    output: CliOutput,
+    shutdown: impl Future<Output = ()>,
+) -> Result<ExitCode, Failure> {
     match exit_error {
         None => Ok(ExitCode::Done),
         // The owners removed this replica, so this is a normal exit.
         Some(left @ ReplicaError::Left { .. }) => {
             output.human_line(left)?;
             tokio::select! {
-                done = hand_over(&config) => done.map_err(replica_failure)?,
+                done = hand_over(config) => done.map_err(replica_failure)?,
                 () = shutdown => {}
             }
             Ok(ExitCode::Done)

@@ -35,6 +35,9 @@ pub const MAX_SILENCE: Millis = Millis::from_secs(30 * 86_400);
 const MAX_NAME_BYTES: usize = 512;
 /// How long a request waits for its silence to be stored, and a process for its last requests.
 const FLUSH_WAIT: Duration = Duration::from_secs(3);
+/// How long a removed sender tries to end its pages. A destination gets one request a second, and no later
+/// process will send the rest.
+const REMOVAL_WAIT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The result of one check by the sender.
@@ -92,6 +95,8 @@ struct Shared {
     exit: Option<Incident>,
     /// The warning that the state cannot be saved.
     unsaved: Option<Incident>,
+    /// Whether the sender will never run again, so that all its pages must end.
+    is_removed: bool,
     /// Counts the changes that must be stored, and how many of them are.
     changes: u64,
     stored_changes: u64,
@@ -126,6 +131,7 @@ impl Pager {
             test: None,
             exit: file.exit(),
             unsaved: None,
+            is_removed: false,
             changes: 0,
             stored_changes: 0,
         };
@@ -252,6 +258,20 @@ impl Pager {
             self.stop.send_replace(true);
         }
         self.stop().await;
+    }
+
+    /// Ends all pages as removed, discards the sender's state, and stops. Returns whether every destination has
+    /// confirmed the ends. The others stay in the state file.
+    pub async fn stop_as_removed(&self) -> bool {
+        {
+            let mut shared = lock(&self.shared);
+            shared.is_removed = true;
+            shared.exit = None;
+            shared.assessment = Assessment { state: Some(Value::Null), ..Assessment::default() };
+        }
+        let have_ended = self.wait_for(REMOVAL_WAIT, |shared| shared.dispatcher.have_all_pages_ended()).await;
+        self.stop().await;
+        have_ended
     }
 
     /// Sends what is due and stores the state, for a few seconds at most.

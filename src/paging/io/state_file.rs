@@ -31,6 +31,9 @@ struct Contents {
     /// Whether a restore has put the file here, and the sender has not replaced its state since.
     #[serde(default)]
     is_restored: bool,
+    /// Who wrote the file, for a process that fails before it can find that out.
+    #[serde(default, skip_serializing_if = "Value::is_null")]
+    identity: Value,
     sender: Value,
     delivery: DeliveryState,
     /// The page for a process that has exited with an error. It lasts until another one works.
@@ -97,6 +100,16 @@ impl StateFile {
         T::deserialize(&self.contents.sender).ok()
     }
 
+    #[must_use]
+    pub fn identity<T: DeserializeOwned>(&self) -> Option<T> {
+        T::deserialize(&self.contents.identity).ok()
+    }
+
+    /// Sets the identity that the next save stores.
+    pub fn set_identity(&mut self, identity: &impl Serialize) {
+        self.contents.identity = serde_json::to_value(identity).unwrap_or_default();
+    }
+
     pub(crate) fn exit(&self) -> Option<Incident> {
         self.contents.exit.clone()
     }
@@ -116,7 +129,8 @@ impl StateFile {
         // A process that fails to start saves only its exit, and the sender's state is still the backup's.
         let is_restored = self.is_restored() && sender.is_none();
         let sender = sender.unwrap_or_else(|| self.contents.sender.take());
-        self.contents = Contents { version: VERSION, is_restored, sender, delivery, exit };
+        let identity = self.contents.identity.take();
+        self.contents = Contents { version: VERSION, is_restored, identity, sender, delivery, exit };
         // Start no write while an earlier one hangs: that could finish last, and restore old contents.
         if self.write.as_ref().is_some_and(|write| !write.is_finished()) {
             return false;

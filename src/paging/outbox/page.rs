@@ -297,7 +297,7 @@ impl Page {
         }
     }
 
-    fn is_current(&self) -> bool {
+    pub(crate) fn is_current(&self) -> bool {
         self.delivery.is_some_and(|delivery| delivery.revision == self.revision)
     }
 

@@ -2,6 +2,7 @@
 //!
 //! Invariant: its state outlives epochs and restarts, so neither repeats a page nor restarts its delay.
 
+use serde::{Deserialize, Serialize};
 use std::{
     collections::BTreeMap,
     fs,
@@ -37,7 +38,7 @@ const MAX_WAITING_ENTRIES: usize = 16_384;
 pub(crate) struct ProblemHandle(Arc<Mutex<ProblemState>>);
 
 /// The replica that sends the pages.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct Identity {
     pub(crate) cluster: Digest,
     pub(crate) me: ReplicaIndex,
@@ -93,7 +94,8 @@ impl ProblemHandle {
         shared: SharedProblems,
     ) -> Self {
         let now = Moment { wall: steady_clock(), elapsed: Millis::ZERO };
-        let state_file = StateFile::read(data_dir);
+        let mut state_file = StateFile::read(data_dir);
+        state_file.set_identity(&identity);
         let saved = load_paging_memory(&state_file, data_dir, now.wall);
         let open_pages = saved.paging_problems().map(|page| (page.key(), page.clone())).collect();
         // `watch` decides when this replica's problems page.

@@ -32,7 +32,7 @@ use crate::{
         metrics::{self, Metrics},
         recent_history::RecentHistory,
     },
-    process::{keyed_api::KeyedApi, lineage_file::LineageFile, servers::HttpServers},
+    process::{exit, keyed_api::KeyedApi, lineage_file::LineageFile, servers::HttpServers},
     status,
     status::external::ExternalState,
     storing::{
@@ -104,7 +104,7 @@ impl CrossEpochState {
     /// monitor and the pager.
     pub(crate) fn new(
         config: &ReplicaConfig,
-        mut on_call: OnCallSettings,
+        on_call: OnCallSettings,
         member: &Membership,
         tracer: CycleTracer,
         event_sender: mpsc::Sender<ReplicaEvent>,
@@ -122,14 +122,12 @@ impl CrossEpochState {
         let status = watch::Sender::new(initial_status(config, member));
         let monitor_parameters = monitor_parameters(&member.genesis);
         let metrics = Arc::new(Metrics::new());
-        if let Some(url) = &config.webhook {
-            on_call.delivery.add_webhook(url.reveal());
-        }
         let identity = Identity {
             cluster: member.root.committee().cluster(),
             me: member.me,
             key: member.key.public().id(),
         };
+        let on_call = exit::with_webhook(on_call, config);
         let problems = ProblemHandle::start(on_call, identity, &config.data_dir, metrics.problems.clone());
         Self {
             pager: problems.pager(),

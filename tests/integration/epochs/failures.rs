@@ -1,16 +1,23 @@
 //! Tests epoch changes combined with other failures: a restore from backup, a departing replica that holds
 //! the only certificate, an unneeded recovery root, a second recovery, and a frozen replica.
 
-use std::{fs, process::Command};
+use std::{
+    fs,
+    process::Command,
+    sync::{Arc, Mutex},
+};
 
 use super::{
     EpochChangeFiles, Height, ManualCluster, move_to_epoch, poll_until_some, run_in, run_with_replicas,
     sign_and_submit_to, start_loaded_cluster, wait_for_epoch,
 };
-use crate::harness::{
-    fixture::sign_envelope,
-    journal,
-    processes::{Signal, send_signal},
+use crate::{
+    harness::{
+        fixture::sign_envelope,
+        http, journal,
+        processes::{Signal, send_signal},
+    },
+    on_call::start_chat_server,
 };
 use quorate_config::key_file::read_secret_key;
 use quorate_cycle::EpochEndProof;
@@ -187,4 +194,75 @@ fn a_frozen_replica_is_shown_as_not_voting_until_it_votes_again() {
     });
     send_signal(frozen, Signal::CONT);
     cluster.wait_for("r3 to vote again", || not_voting().filter(|peers| *peers == [false; 3]));
+}
+
+/// Kills r3, adds a chat to its configuration, and returns the text that the chat receives.
+fn add_chat_to_r3(cluster: &mut ManualCluster) -> Arc<Mutex<String>> {
+    let (url, messages) = start_chat_server();
+    // The server rejects its first request.
+    let address = url.split('/').nth(2).and_then(|host| host.parse().ok()).expect("the URL has an address");
+    http::get(address, "/");
+    let home = cluster.layout.replica_dir(3);
+    cluster.wait_for("the file of pages", || home.join("pages").exists().then_some(()));
+    cluster.kill(3);
+    fs::write(home.join("webhook.url"), url).expect("the directory is writable");
+    let config = cluster.layout.replica_config_path(3);
+    let settings = fs::read_to_string(&config).expect("it was written");
+    fs::write(config, format!("webhook_url_file = \"webhook.url\"\n{settings}")).expect("it is writable");
+    messages
+}
+
+/// Starts r3 while a file or directory of its own is missing, and waits for its exit.
+fn start_r3_without(cluster: &mut ManualCluster, name: &str) {
+    let path = cluster.layout.replica_dir(3).join(name);
+    let aside = path.with_file_name("aside");
+    fs::rename(&path, &aside).expect("the directory is writable");
+    cluster.start_without_waiting(3);
+    assert!(!poll_until_some(|| cluster.exit_status(3)).expect("the replica exits by itself").success());
+    fs::rename(&aside, &path).expect("the directory is writable");
+}
+
+#[test]
+fn a_replica_that_refuses_to_start_pages_once_and_a_second_process_does_not() {
+    for missing in ["journal", "replica.key"] {
+        let (mut cluster, _engine) = start_loaded_cluster();
+        let messages = add_chat_to_r3(&mut cluster);
+        let count = |text: &str| messages.lock().expect("no panic").matches(text).count();
+        for _ in 0..2 {
+            start_r3_without(&mut cluster, missing);
+            assert_eq!(count("has exited with an error"), 1, "{missing}: {messages:?}");
+        }
+
+        // The page ends once the replica has worked for `page_after`.
+        let config = cluster.layout.replica_config_path(3);
+        let settings = fs::read_to_string(&config).expect("it was written");
+        fs::write(config, format!("page_after = \"1s\"\n{settings}")).expect("it is writable");
+        cluster.start(3);
+        cluster.wait_for("the page to end", || (count("has exited with an error") == 2).then_some(()));
+
+        let first = cluster.running[3].take();
+        start_expecting_refusal(&mut cluster, 3);
+        start_r3_without(&mut cluster, "replica.key");
+        cluster.running[3] = first;
+        assert_eq!(count("has exited with an error"), 2, "{missing}: {messages:?}");
+    }
+}
+
+#[test]
+fn a_removed_replica_ends_its_pages_as_removed() {
+    let (mut cluster, _engine) = start_loaded_cluster();
+    let messages = add_chat_to_r3(&mut cluster);
+    start_r3_without(&mut cluster, "journal");
+    cluster.start(3);
+    let change = EpochChangeFiles::for_epoch(&cluster, 2);
+    let remove = change.substitute_paths("cluster remove next.toml r3");
+    run_with_replicas(&cluster.http, cluster.directory.path(), &[], &remove);
+    sign_and_submit_to(&cluster.http, &cluster, &change).wait().expect("the child process can be awaited");
+    assert!(poll_until_some(|| cluster.exit_status(3)).expect("r3 exits").success());
+    let at_exit = messages.lock().expect("no panic").clone();
+    assert!(at_exit.contains("removed, so its page has ended"), "{at_exit}");
+
+    // A supervisor that starts it again causes no page.
+    start_expecting_refusal(&mut cluster, 3);
+    assert_eq!(*messages.lock().expect("no panic"), at_exit);
 }

@@ -250,6 +250,9 @@ impl Shared {
         hung: Option<&Incident>,
         now: UnixMillis,
     ) -> bool {
+        if self.is_removed {
+            return self.dispatcher.update([], |_| Ending::Removed, now);
+        }
         let Self { dispatcher, assessment, test, exit, unsaved, .. } = self;
         test.take_if(|test| now.since(test.message.since) >= TEST_DURATION);
         let endings = std::mem::take(&mut assessment.endings);

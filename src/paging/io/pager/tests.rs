@@ -138,6 +138,24 @@ async fn an_exit_that_joins_a_summary_is_sent_before_the_process_ends() {
 }
 
 #[tokio::test]
+async fn a_removed_sender_ends_all_its_pages_although_that_takes_longer_than_a_stop() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut server = Server::start().await;
+    let incident = |key: &str| Incident { key: key.to_owned(), ..broken().incidents.remove(0) };
+    let flood = Assessment { incidents: Vec::from(["a", "b", "c", "d"].map(incident)), ..broken() };
+    let pager = server.start_pager(&["chat"], directory.path(), flood);
+    pager.send_test().await;
+    for _ in 0..5 {
+        server.next().await;
+    }
+    assert!(pager.stop_as_removed().await);
+    let ends = Vec::from_iter(std::iter::from_fn(|| server.requests.try_recv().ok()));
+    assert_eq!(ends.len(), 5, "{ends:?}");
+    assert!(ends.iter().filter(|(_, body)| body.contains("removed")).count() >= 4, "{ends:?}");
+    assert_eq!(StateFile::read(directory.path()).sender_state::<String>(), None);
+}
+
+#[tokio::test]
 async fn the_heartbeat_is_called_only_while_the_sender_works() {
     let directory = tempfile::tempdir().unwrap();
     let mut server = Server::start().await;
