@@ -283,7 +283,7 @@ pub struct StoreStatus {
     pub lag_ms: Millis,
     /// The number of heights that the store may lag before the replica stops signing plans.
     pub lag_max_heights: u64,
-    /// Whether the replica has stopped signing plans because the lag exceeds `lag_max_heights`.
+    /// Whether the replica has stopped signing plans because the lag exceeds `lag_max_heights`, or is not known yet.
     pub holds_plans: bool,
     /// A human-readable description of the current failure, if there is one.
     pub failure: Option<String>,
