@@ -119,17 +119,22 @@ pub async fn run(arguments: RunArgs, output: CliOutput) -> Result<ExitCode, Fail
         () = reloads => Ok(None),
     };
 
-    match &outcome {
+    page_for_outcome(&replica, &outcome).await;
+    replica.stop().await;
+    telemetry.shutdown().await;
+    finish(outcome?, &config, output, shutdown).await
+}
+
+/// Passes the error that has ended the replica, if any, to its pager.
+async fn page_for_outcome(replica: &Replica, outcome: &Result<Option<ReplicaError>, OutputError>) {
+    match outcome {
         // A reader that closes the pipe has asked for the exit.
         Ok(None) | Err(OutputError::Closed) => {}
         Ok(Some(error)) => replica.page_for_exit(error).await,
         Err(error @ (OutputError::Failed(_) | OutputError::Unencodable(_))) => {
-            replica.page_for_exit(error).await
+            replica.page_for_exit(error).await;
         }
     }
-    replica.stop().await;
-    telemetry.shutdown().await;
-    finish(outcome?, &config, output, shutdown).await
 }
 
 /// Returns the result for a replica that has run and stopped. One that has left the committee first completes
