@@ -296,8 +296,12 @@ mod tests {
         let resumed = Pipeline { pauses: vec![pause], ..Pipeline::default() };
         let created = Pipeline { created: Some(at(65)), ..Pipeline::default() };
         for records in [resumed, created] {
-            for now in [110, 130] {
-                assert_eq!(next_due(records.clone(), None, 120, now), Some(at(120)), "{records:?} at {now}");
+            for minute in [110, 130] {
+                assert_eq!(
+                    next_due(records.clone(), None, 120, minute),
+                    Some(at(120)),
+                    "{records:?} at {minute}"
+                );
             }
         }
     }
