@@ -56,6 +56,12 @@ pub struct Definition {
     pub(crate) revision: Option<Digest>,
     /// The due time that the engine named before the current one, if a change may have cancelled it.
     pub(crate) cancelled_due: Option<UnixMillis>,
+    /// The few due times that the engine names after the next one.
+    #[serde(default)]
+    pub(crate) later_due_times: Vec<UnixMillis>,
+    /// The `later_due_times` of the previous listing, unless the schedule has changed since.
+    #[serde(skip)]
+    pub(crate) announced_due_times: Vec<UnixMillis>,
     /// The number of open runs at which the engine creates no further scheduled run.
     pub(crate) max_active_runs: Option<usize>,
     /// The number of failures in a row after which the engine pauses the pipeline by itself. Readers for Temporal and
@@ -207,6 +213,7 @@ impl Definition {
     pub fn record_schedule_change(&mut self, earlier: &Self, now: UnixMillis) {
         let has_changed = self.schedule != earlier.schedule || self.revision != earlier.revision;
         self.rescheduled_at = if has_changed { Some(now) } else { earlier.rescheduled_at };
+        self.announced_due_times = if has_changed { Vec::new() } else { earlier.later_due_times.clone() };
         // Changes never excuse two passed times in a row, or frequent deploys could prevent a page for ever.
         let has_excused_previous =
             earlier.cancelled_due.is_some_and(|due| Some(due) <= earlier.rescheduled_at);
@@ -289,12 +296,11 @@ impl Definition {
         let unless_created = |due: UnixMillis| last_due.is_none_or(|last_due| due > last_due).then_some(due);
         match &self.due_times {
             DueTimes::Unknown | DueTimes::Unreadable => None,
-            DueTimes::Named(next) => match records.next_due {
-                // The engine has moved on from a time that it missed, so keep the one that it reported
-                // earlier.
-                Some(earlier) if self.is_missed(earlier, records, now) => Some(earlier),
-                Some(_) | None => unless_created(*next),
-            },
+            DueTimes::Named(next) => {
+                // The engine moves on from a time that it has missed, so check those that it named earlier.
+                let mut named_earlier = records.next_due.iter().chain(&self.announced_due_times).copied();
+                named_earlier.find(|due| self.is_missed(*due, records, now)).or(unless_created(*next))
+            }
             DueTimes::Moving(next) => {
                 unless_created(*next).map(|next| find_next_due(self, records, last_due, next, now))
             }
@@ -365,7 +371,7 @@ impl Definition {
         matches!(self.due_times, DueTimes::SinceLastSuccess { .. })
     }
 
-    /// Returns the next due time, if the engine names only that one and keeps no trace of it once it has passed.
+    /// Returns the next due time, if the engine names it and keeps no trace of it once it has passed.
     #[must_use]
     pub const fn named_due(&self) -> Option<UnixMillis> {
         if let DueTimes::Named(next) = self.due_times { Some(next) } else { None }

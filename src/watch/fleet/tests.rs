@@ -411,6 +411,20 @@ fn a_named_time_is_owed_across_restarts_unless_a_pause_or_a_change_may_have_canc
 }
 
 #[test]
+fn a_watcher_that_was_down_finds_a_skipped_time_after_one_that_ran() {
+    let list = |future: [u64; 2], executions: &[Value]| {
+        let future = future.map(|minute| time(NOW + minute));
+        let info = json!({"spec": {"interval": [{"interval": "3600s"}]}, "futureActionTimes": future});
+        [json!({"schedules": [{"scheduleId": "etl", "info": info}], "executions": executions})]
+    };
+    let memory = read(&FleetMemory::default(), &list([60, 120], &[]), NOW + 59).memory;
+    let status = "WORKFLOW_EXECUTION_STATUS_COMPLETED";
+    let run = json!({"execution": {"workflowId": "etl"}, "startTime": time(NOW + 60), "status": status});
+    let restarted = read(&memory, &list([180, 240], &[run]), NOW + 125);
+    assert_eq!(restarted.entries["etl"].records.next_due, Some(at(NOW + 120)));
+}
+
+#[test]
 fn a_retry_that_polls_do_not_reach_pages_for_the_engine_and_not_for_the_pipeline() {
     let mut fleet = read(&FleetMemory::default(), &[dag("etl", &json!({}), "ssss", NOW)], NOW + 5);
     let error = ReadError { message: "it returned 500".to_owned() };

@@ -21,6 +21,8 @@ use quorate_types::{Digest, Millis, UnixMillis};
 /// The value of a setting that a payload codec has encoded, or that is not text. No setting accepts it, so it is
 /// quoted in the warning about an invalid tag.
 const UNREADABLE_SETTING: &str = "(encoded or not text; set it in [[pipeline]] instead)";
+/// The most due times to store after the next one. Temporal lists five in all.
+const MAX_LATER_TIMES: usize = 4;
 /// How long before its due time a scheduled run can seem to start, because the servers' clocks differ.
 const MAX_CLOCK_SKEW: Millis = Millis::from_secs(60);
 
@@ -179,6 +181,13 @@ impl Schedule {
                 .future_action_times
                 .first()
                 .map_or(DueTimes::Unknown, |next| DueTimes::Named(next.0)),
+            later_due_times: info
+                .future_action_times
+                .iter()
+                .skip(1)
+                .take(MAX_LATER_TIMES)
+                .map(|time| time.0)
+                .collect(),
             due_seconds: info.spec.due_seconds(),
             ..Definition::default()
         }
