@@ -169,7 +169,9 @@ pub(crate) fn find_next_due(
     if next_run > now {
         // The schedule's text cannot show a skipped time here, because the DAG's start date may have moved.
         return missed
-            .filter(|due| !may_be_skipped_on_purpose(dag, records, last_due, *due))
+            .filter(|due| {
+                !may_be_skipped_on_purpose(dag, records, KnownDueTimes { last_run: last_due, next_run }, *due)
+            })
             .unwrap_or(next_run);
     }
     // The schedule also reveals a skipped time that no poll has seen. The earliest one counts.
@@ -190,15 +192,23 @@ fn is_owed(records: &Pipeline, last_due: Option<UnixMillis>, due: UnixMillis) ->
 fn may_be_skipped_on_purpose(
     dag: &Definition,
     records: &Pipeline,
-    last_due: Option<UnixMillis>,
+    known: KnownDueTimes,
     due: UnixMillis,
 ) -> bool {
+    let schedule = dag.schedule.as_deref().unwrap_or_default();
+    // Only the first time after the last scheduled run can be excused, or one manual run would hide all later ones.
+    let may_have_taken_date = |run: &Run, last_due: UnixMillis| {
+        (last_due..=due).contains(&run.ready_since())
+            && first_due_after(schedule, known, last_due).is_none_or(|first| due <= first)
+    };
     let may_replace_run = |run: &Run| {
-        // The scheduler skips a logical date that a manual run or a backfill has taken.
-        let may_have_taken_date =
-            !run.is_automatic() && last_due.is_some_and(|last| run.ready_since() >= last);
-        // In Airflow 2, a run is due at the end of its interval, which a timetable can put before the reported time.
-        may_have_taken_date || run.ready_since() >= due
+        if run.is_automatic() {
+            // In Airflow 2, a run is due at the end of its interval, which a timetable can put before the reported time.
+            run.ready_since() >= due
+        } else {
+            // The scheduler skips a logical date that a manual run or a backfill has taken.
+            known.last_run.is_some_and(|last_due| may_have_taken_date(run, last_due))
+        }
     };
     dag.rescheduled_at.is_some_and(|changed| changed >= due) || records.runs.iter().any(may_replace_run)
 }
@@ -207,9 +217,7 @@ fn may_be_skipped_on_purpose(
 /// the first one after `last_due`, the due time of the newest scheduled run.
 ///
 /// If open runs have reached `max_active_runs` only since a later time, the search starts there instead.
-/// Airflow creates no run while the limit is reached, so the due times from then on are certainly missed. The
-/// limit cannot explain the earlier ones. The DAG may have been paused then, and Airflow keeps no record of
-/// that.
+/// Airflow creates no run while the limit is reached, so the due times from then on are certainly missed.
 ///
 /// For example, an hourly DAG last ran at 09:00, and a manual run has held its only slot since 14:30. The
 /// result is 15:00. If an earlier poll saw the DAG wait for 10:00, [`find_next_due`] still uses that time.
@@ -263,7 +271,7 @@ mod tests {
     #[test]
     fn a_reported_time_without_a_run_stays_due_when_airflow_moves_into_the_future() {
         let earlier_run = (Trigger::Schedule, 0, 0);
-        let rows: [(&str, &[_], _, _, _); 9] = [
+        let rows: [(&str, &[_], _, _, _); 10] = [
             ("a new DAG waits for an asset", &[], None, 70, 60),
             ("a person has tried the new DAG", &[(Trigger::Manual, 50, 50)], None, 70, 60),
             ("the start date moves", &[earlier_run], None, 70, 60),
@@ -272,6 +280,7 @@ mod tests {
             ("the time had not come", &[earlier_run], None, 59, 120),
             ("it had its run", &[(Trigger::Schedule, 60, 60)], None, 70, 120),
             ("its run's interval ended earlier", &[(Trigger::Schedule, 30, 60)], None, 70, 120),
+            ("a person has tried the late DAG", &[earlier_run, (Trigger::Manual, 65, 65)], None, 70, 60),
             ("a manual run took the date", &[earlier_run, (Trigger::Manual, 50, 50)], None, 70, 120),
         ];
         for (case, runs, rescheduled_at, now, expected) in rows {
@@ -288,6 +297,16 @@ mod tests {
                 serde_json::from_value(json!({"dag_id": "etl", "timetable_summary": summary})).unwrap();
             assert_eq!(to_definition(listed, None).schedule.is_some(), has_schedule, "{summary}");
         }
+    }
+
+    #[test]
+    fn a_manual_run_excuses_only_the_first_time_after_the_last_scheduled_run() {
+        let mut records = with_runs(&[(Trigger::Schedule, 0, 0), (Trigger::Manual, 50, 50)]);
+        records.next_due = Some(at(120));
+        let schedule = Some("0 * * * *".to_owned());
+        let dag = Definition { due_times: DueTimes::Moving(at(180)), schedule, ..Definition::default() };
+        dag.describe(&mut records, None, at(130));
+        assert_eq!(records.next_due, Some(at(120)));
     }
 
     #[test]
