@@ -27,7 +27,7 @@ pub(crate) fn obstacle(veto: &Veto) -> Box<Obstacle> {
         .next("if it is still broken, pause it in the engine"),
         Veto::ResumedInPeriod { .. } => {
             new(Link::Target, Blocked, "veto_resumed_in_period", "a person resumed the target during this period")
-                .next("if it must not run until the period ends, pause it in the engine")
+                .next("pause it in the engine, or stop the target if it should keep running")
         }
         Veto::MissingCompletions => {
             new(Link::Series, Blocked, "veto_missing_completions", "no finished jobs are reported")

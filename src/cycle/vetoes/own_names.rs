@@ -9,6 +9,7 @@ use super::{Veto, conditions::Change};
 use quorate_documents::{
     genesis::Genesis,
     pattern::{ObjectKind, base_of, object_target_id},
+    plan::DesiredState,
     policy::{Policy, Target, TargetKind, split_instance_name},
 };
 use quorate_knowledge::fold::ReplicatedState;
@@ -32,22 +33,30 @@ pub fn own_name(target: &Target) -> Option<String> {
 /// Returns the veto for a change to the target at `index` that an exception or a freeze rules out.
 pub(super) fn excepted_or_frozen(state: &ReplicatedState, change: Change<'_>, index: usize) -> Option<Veto> {
     let genesis = state.genesis();
-    if let PlanSource::Policy(policy) = change.source
+    let target = genesis.targets.get(index)?;
+    // An exception never ends, so it must not block the resume of a pause from before this veto applied.
+    let is_resume = change.to == (DesiredState::Running {});
+    if !is_resume && let Some(veto) = veto_for_exception(genesis, change.source, target) {
+        return Some(veto);
+    }
+    veto_for_freeze(genesis, target, state.now()?)
+}
+
+/// Returns the veto for a change to a target that the author's template or the target's pattern excepts.
+fn veto_for_exception(genesis: &Genesis, author: PlanSource<'_>, target: &Target) -> Option<Veto> {
+    if let PlanSource::Policy(policy) = author
         && let Some(veto) = veto_for_instance(genesis, policy)
     {
         return Some(veto);
     }
-    veto_for_target(genesis, genesis.targets.get(index)?, state.now()?)
+    let pattern = genesis.pattern(target.pattern()?)?;
+    let is_excepted = Spellings::of(target)?.match_any(&pattern.names.except);
+    is_excepted.then(|| Veto::OwnName { rule: format!("an exception of pattern {}", pattern.name()) })
 }
 
-/// Returns the veto for a change to a target that its pattern excepts, or that a calendar freezes at `now`.
-fn veto_for_target(genesis: &Genesis, target: &Target, now: UnixMillis) -> Option<Veto> {
+/// Returns the veto for a change to a target that a calendar freezes at `now`.
+fn veto_for_freeze(genesis: &Genesis, target: &Target, now: UnixMillis) -> Option<Veto> {
     let names = Spellings::of(target)?;
-    if let Some(pattern) = target.pattern().and_then(|name| genesis.pattern(name))
-        && names.match_any(&pattern.names.except)
-    {
-        return Some(Veto::OwnName { rule: format!("an exception of pattern {}", pattern.name()) });
-    }
     if target.kind == TargetKind::Notice {
         return None; // Notifications are never frozen.
     }

@@ -289,8 +289,6 @@ impl ChainWalk<'_> {
             // The cap itself pages, once for all of a template's targets.
             Veto::PauseCap { .. } if self.pause_cap().is_some() => Verdict::Held,
             Veto::ScheduledPause { .. } | Veto::OwnName { .. } => Verdict::Held,
-            // A person has chosen to let the target run, and nothing shows that it is broken.
-            Veto::ResumedInPeriod { .. } => Verdict::Held,
             // Operators set the pace of approvals, and releasing idle capacity is never urgent.
             Veto::TooManyChanging { .. }
                 if action.controls.approvals.needed > 0 || self.releases_idle_capacity(action) =>
@@ -299,6 +297,7 @@ impl ChainWalk<'_> {
             }
             Veto::TooManyChanging { .. }
             | Veto::ResumedByPerson { .. }
+            | Veto::ResumedInPeriod { .. }
             | Veto::ResumedAtCap { .. }
             | Veto::MissingCompletions
             | Veto::PauseCap { .. }

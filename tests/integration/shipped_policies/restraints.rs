@@ -58,6 +58,16 @@ fn run_window(replica: &mut ScenarioReplica, at: ScenarioWindow, dags: &[&str]) 
     pages_after(replica, at, vec![ExportTimes::new(at).gauge("errors", &[], 9)])
 }
 
+/// Submits the agent's report that a person has changed a DAG.
+fn report_state(replica: &mut ScenarioReplica, window: ScenarioWindow, dag: &str, state: DesiredState) {
+    let seq = replica.state().newest_seq(&dag_id(dag)).expect("it is a member");
+    let at = window.time();
+    let seen = TargetObservation { seq, at, found: TargetReadResult::State(state) };
+    let targets = [(dag_id(dag), seen)].into();
+    let report = StateReport { v: 1, cluster: ScenarioReplica::cluster(), at, targets };
+    replica.submit(ControlCommand::StateReport { envelope: report.sign(&replica.agent).to_json() });
+}
+
 #[test]
 fn exceptions_and_freezes_match_a_name_that_its_target_id_has_changed() {
     let long = "x".repeat(100);
@@ -94,6 +104,25 @@ fn exceptions_and_freezes_match_a_name_that_its_target_id_has_changed() {
 }
 
 #[test]
+fn an_exception_by_the_own_name_does_not_keep_a_target_paused() {
+    let resume = TEMPLATE.replace("pause = true", "resume = true, undo_manual_pause = true");
+    let resume = resume.replace("until = 2", "until = 2, for = '5m'");
+    let file = format!("{PATTERN}except = ['airflow/dag/*_critical']{resume}");
+    let mut replica = ScenarioReplica::new("policy.toml", &file, START_TIME);
+    let dag = "données_critical";
+    for window in ScenarioWindow::all_windows([12, 0, 0]) {
+        if window.window == 6 {
+            report_state(&mut replica, window, dag, PAUSED);
+        }
+        run_window(&mut replica, window, &[dag]);
+        if window.window == 12 {
+            assert_eq!(state_of(&replica, dag), Some(PAUSED));
+        }
+    }
+    assert_eq!(state_of(&replica, dag), Some(RUNNING));
+}
+
+#[test]
 fn routes_and_silences_select_a_target_by_its_own_name() {
     let mut replica = ScenarioReplica::new("policy.toml", &format!("{PATTERN}{TEMPLATE}"), START_TIME);
     for at in ScenarioWindow::all_windows([2, 0, 0]) {
@@ -127,14 +156,12 @@ fn a_calendar_pauses_what_a_person_has_resumed_only_in_its_next_period() {
     for window in ScenarioWindow::all_windows([18, 0, 0]) {
         if window.window == 12 {
             assert_eq!(state_of(&replica, "etl"), Some(PAUSED));
-            let seq = replica.state().newest_seq(&dag_id("etl")).expect("it is a member");
-            let at = window.time();
-            let seen = TargetObservation { seq, at, found: TargetReadResult::State(RUNNING) };
-            let targets = [(dag_id("etl"), seen)].into();
-            let report = StateReport { v: 1, cluster: ScenarioReplica::cluster(), at, targets };
-            replica.submit(ControlCommand::StateReport { envelope: report.sign(&replica.agent).to_json() });
+            report_state(&mut replica, window, "etl", RUNNING);
         }
-        assert_eq!(run_window(&mut replica, window, &["etl"]), []);
+        let pages = run_window(&mut replica, window, &["etl"]);
+        if window.window == 90 {
+            assert_eq!(pages, [ProblemKind::Unanswered]);
+        }
         if (12..94).contains(&window.window) {
             assert_eq!(state_of(&replica, "etl"), Some(RUNNING), "window {}", window.window);
         }
