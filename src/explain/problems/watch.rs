@@ -471,7 +471,7 @@ impl PagingMemory {
             // A possible burst of events pages at once, as blindness.
             let data = match burst {
                 Some(burst) => Observation::of(super::policies::PAGE_NOW, burst.clone()),
-                None if ended_at.is_some() => ended_series_note(policy),
+                None if ended_at.is_some() && !data_health.is_paging() => ended_series_note(policy),
                 None => review.judge_missing_data_page(policy, data_health),
             };
             [
