@@ -22,22 +22,33 @@ impl Overflows {
     }
 
     /// Records a point of an overflow series, in which an OpenTelemetry SDK counts the events beyond its
-    /// cardinality limit. Returns whether the point shows new such events. For a running total, that means
-    /// that it has changed since the last point, or that this is its first.
+    /// cardinality limit. Returns whether the point shows new such events.
     pub(crate) fn record(&mut self, point: &BatchPoint<'_>, context: PointContext) -> bool {
-        let total = match (&point.sample.measure, context.role) {
-            // Of a classic histogram's parts, only the `+Inf` bucket has the total count.
-            (SampleValue::Level(count), PointRole::Bucket(bound)) if bound.is_infinite() => *count,
-            (SampleValue::Ended, _) | (_, PointRole::Bucket(_) | PointRole::BucketSum) => return false,
-            // A gauge's overflow series always counts, and an up-down counter's does unless it is zero.
-            (SampleValue::Level(level), _) => {
-                return point.sample.kind != MetricKind::Sum || *level != Quantity::ZERO;
+        match (&point.sample.measure, context.role) {
+            // A classic histogram arrives as one `Level` for each bucket and one for its sum. Only the `+Inf`
+            // bucket has the running total of all events.
+            (SampleValue::Level(count), PointRole::Bucket(bound)) if bound.is_infinite() => {
+                self.record_total(point, context, *count)
             }
-            (SampleValue::Growth(Temporality::Delta, amount), _) => return amount.value > Quantity::ZERO,
+            (SampleValue::Ended, _) | (_, PointRole::Bucket(_) | PointRole::BucketSum) => false,
+            // A `Level` of kind `Sum` is an up-down counter. Its overflow series adds up the surplus changes,
+            // so at zero the other series lack nothing in total.
+            (SampleValue::Level(level), _) if point.sample.kind == MetricKind::Sum => {
+                *level != Quantity::ZERO
+            }
+            // A gauge's overflow series holds one of the surplus measurements instead of their sum. Any
+            // value, even zero, is therefore a measurement that is missing from its own series.
+            (SampleValue::Level(_), _) => true,
+            (SampleValue::Growth(Temporality::Delta, amount), _) => amount.value > Quantity::ZERO,
             (SampleValue::Growth(Temporality::Cumulative | Temporality::Restarting, amount), _) => {
-                amount.value
+                self.record_total(point, context, amount.value)
             }
-        };
+        }
+    }
+
+    /// Stores the running `total` of the point's stream. Returns whether it differs from the stream's
+    /// previous total, or is the first one.
+    fn record_total(&mut self, point: &BatchPoint<'_>, context: PointContext, total: Quantity) -> bool {
         // Forgetting is safe, because an unknown total counts as a new overflow.
         if self.0.len() >= MAX_TOTALS {
             self.0.clear();

@@ -136,27 +136,27 @@ impl ChainWalk<'_> {
         let name =
             words(split_instance_name(&self.policy.name).map_or(&self.policy.name, |(template, _)| template));
         let metric = metric_name(&self.policy.indicator);
-        let fact = match self.policy.condition {
-            _ if self.policy.calendar_condition().is_some() => {
-                return " does not follow its calendar".to_owned();
-            }
-            Condition::Failing(_) => return " keeps failing".to_owned(),
+        // A policy with an action is named after that action. One without is usually named after the fault.
+        let omits_name = self.policy.action.is_some() || name == metric;
+        let with_fact =
+            |fact: String| if omits_name { format!(": {fact}") } else { format!(": {name} ({fact})") };
+        match self.policy.condition {
+            _ if self.policy.calendar_condition().is_some() => " does not follow its calendar".to_owned(),
+            Condition::Failing(_) => " keeps failing".to_owned(),
             Condition::Capacity(_) | Condition::Goal(_) | Condition::Brake { .. } => {
-                return " cannot keep up with its work".to_owned();
+                " cannot keep up with its work".to_owned()
             }
             Condition::Expression { .. } | Condition::Conservation { .. } | Condition::Detection { .. } => {
-                return format!(": {name}");
+                format!(": {name}")
             }
-            Condition::Threshold { side: ThresholdSide::Above, .. } => format!("\"{metric}\" is too high"),
-            Condition::Threshold { side: ThresholdSide::Below, .. } => format!("\"{metric}\" is too low"),
-            Condition::Absence { .. } => format!("\"{metric}\" no longer arrives"),
-            Condition::Inactivity { .. } => format!("\"{metric}\" has stopped"),
-        };
-        // A policy with an action is named after that action. One without is usually named after the fault.
-        if self.policy.action.is_some() || name == metric {
-            format!(": {fact}")
-        } else {
-            format!(": {name} ({fact})")
+            Condition::Threshold { side: ThresholdSide::Above, .. } => {
+                with_fact(format!("\"{metric}\" is too high"))
+            }
+            Condition::Threshold { side: ThresholdSide::Below, .. } => {
+                with_fact(format!("\"{metric}\" is too low"))
+            }
+            Condition::Absence { .. } => with_fact(format!("\"{metric}\" no longer arrives")),
+            Condition::Inactivity { .. } => with_fact(format!("\"{metric}\" has stopped")),
         }
     }
 

@@ -183,21 +183,24 @@ impl FinishedScan {
     /// errors.
     fn target_state(&self, name: &str, target: &AirflowTarget) -> Result<ListedTargetState, ActuatorError> {
         let Self { scan, error } = self;
-        let problem = match (scan.states.get(name), error) {
+        let failed =
+            |problem: String| ActuatorError::WrongAnswer { doing: format!("read {target}"), problem };
+        match (scan.states.get(name), error) {
             // A state that was read is valid even if a later page failed.
-            (Some(Some(state)), _) => return Ok(ListedTargetState { state: Some(*state), at: scan.at }),
+            (Some(Some(state)), _) => Ok(ListedTargetState { state: Some(*state), at: scan.at }),
             // Only an unlimited pool is listed without a state.
-            (Some(None), _) => "the pool is unlimited; next: set its number of slots in Airflow".to_owned(),
-            (None, Some(error)) => error.clone(),
+            (Some(None), _) => {
+                Err(failed("the pool is unlimited; next: set its number of slots in Airflow".to_owned()))
+            }
+            (None, Some(error)) => Err(failed(error.clone())),
             // Entries moved between pages during the scan, which may have skipped the target.
-            (None, None) if scan.has_shifted => return Ok(ListedTargetState { state: None, at: scan.at }),
-            (None, None) => {
+            (None, None) if scan.has_shifted => Ok(ListedTargetState { state: None, at: scan.at }),
+            (None, None) => Err(failed(
                 "Airflow does not list it; next: check the name of the pool or DAG, and the Airflow \
                  user's permissions"
-                    .to_owned()
-            }
-        };
-        Err(ActuatorError::WrongAnswer { doing: format!("read {target}"), problem })
+                    .to_owned(),
+            )),
+        }
     }
 }
 

@@ -87,16 +87,18 @@ impl KubernetesCluster {
 impl KubernetesActuator {
     /// Returns whether the plan scales or suspends the object. Fails if this kind of object cannot do that.
     fn control_for(&self, plan: &Plan) -> Result<Control, ActuatorError> {
-        // A kind of object without a fixed control accepts either.
-        let kind = match (&plan.limits, self.resource.control) {
-            (Limits::Slots { .. }, None | Some(Control::Scale)) => return Ok(Control::Scale),
-            (Limits::Switch {}, None | Some(Control::Suspend)) => return Ok(Control::Suspend),
-            (_, Some(Control::Scale)) => "a pool",
-            (_, Some(Control::Suspend)) => "a switch",
-            (_, None) => "a pool or a switch",
+        let mismatch = |kind: &str| {
+            let actuator = format!("{}, which is {kind}", self.resource);
+            ActuatorError::OtherKind { plan: describe_target_kind(plan), actuator }
         };
-        let actuator = format!("{}, which is {kind}", self.resource);
-        Err(ActuatorError::OtherKind { plan: describe_target_kind(plan), actuator })
+        // A kind of object without a fixed control accepts either.
+        match (&plan.limits, self.resource.control) {
+            (Limits::Slots { .. }, None | Some(Control::Scale)) => Ok(Control::Scale),
+            (Limits::Switch {}, None | Some(Control::Suspend)) => Ok(Control::Suspend),
+            (_, Some(Control::Scale)) => Err(mismatch("a pool")),
+            (_, Some(Control::Suspend)) => Err(mismatch("a switch")),
+            (_, None) => Err(mismatch("a pool or a switch")),
+        }
     }
 
     async fn get(&self, control: Control) -> Result<VersionedState, ActuatorError> {
