@@ -122,7 +122,7 @@ impl ObjectReporter<'_> {
             list_and_send(context, &self.listers[lister], patterns, &all_patterns, &targets)
         });
         let mut are_all_sent = true;
-        for (list, is_sent) in join_all(sending).await.into_iter().flatten() {
+        for ListOutcome { list, is_sent } in join_all(sending).await.into_iter().flatten() {
             self.log_new_error(&list.pattern, list.error).await;
             are_all_sent &= is_sent;
         }
@@ -190,15 +190,22 @@ enum NextListing {
     Early,
 }
 
-/// Lists the engine's objects, compares them with each pattern's members, and sends the results to the
-/// replicas. Returns each pattern's result, and whether enough replicas accepted it.
+/// One pattern's list of objects, after the attempt to send it.
+struct ListOutcome {
+    list: ObjectList,
+    /// Whether enough replicas accepted it.
+    is_sent: bool,
+}
+
+/// Lists the engine's objects, compares them with each pattern's members, and sends each pattern's list to
+/// the replicas. `patterns` is one group from `group_own_patterns`, so it is not empty.
 async fn list_and_send(
     context: &AgentContext,
     lister: &EngineLister,
     patterns: Vec<&ServedPattern>,
     all_patterns: &[ServedPattern],
     known: &KnownTargets,
-) -> Vec<(ObjectList, bool)> {
+) -> Vec<ListOutcome> {
     // All of `patterns` cover the same kind of object in the same namespace, so one listing serves them all.
     let listing = list_objects(std::slice::from_ref(lister), patterns[0]).await;
     let cluster = context.view.borrow().roots.newest_root().committee().cluster();
@@ -218,13 +225,14 @@ async fn list_and_send(
         if let Some(missing) = missing_if_changed
             && let Err(error) = context.paths.save_missing_members(&missing)
         {
+            // The list must be sent even if this warning cannot be emitted.
             drop(context.emit(None, AgentEvent::Warning { message: error_chain(&error) }).await);
         }
         lists.push(list);
     }
     let send = async |list: ObjectList| {
         let is_sent = context.replicas.send_object_list(&list.sign(&context.key)).await;
-        (list, is_sent)
+        ListOutcome { list, is_sent }
     };
     join_all(lists.into_iter().map(send)).await
 }

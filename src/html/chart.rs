@@ -91,17 +91,26 @@ pub enum MarkKind {
     Resume,
 }
 
+/// How one kind of mark is drawn.
+struct MarkAppearance {
+    symbol: &'static str,
+    /// The CSS class, which sets the symbol's colour.
+    class: &'static str,
+    /// The kind's name in the legend.
+    name: &'static str,
+}
+
 impl MarkKind {
-    /// Returns the symbol, the CSS class and the name.
-    const fn appearance(self) -> (&'static str, &'static str, &'static str) {
-        match self {
+    const fn appearance(self) -> MarkAppearance {
+        let (symbol, class, name) = match self {
             Self::Finding => ("●", "warning", "finding"),
             Self::Plan => ("▲", "active", "plan"),
             Self::ManualChange => ("◆", "warning", "manual change"),
             Self::PolicyChange => ("★", "active", "policy change"),
             Self::Stop => ("■", "bad", "stop"),
             Self::Resume => ("►", "good", "resume"),
-        }
+        };
+        MarkAppearance { symbol, class, name }
     }
 }
 
@@ -170,8 +179,10 @@ impl Chart {
                 @if has_unbounded { span { b { "?" } " incomplete data" } }
                 @if readings().any(|(_, thresholds)| !thresholds.is_empty()) { span { i.key.threshold {} "threshold" } }
                 @for kind in BTreeSet::from_iter(marks.iter().map(|mark| mark.kind)) {
-                    @let (symbol, class, name) = kind.appearance();
-                    span { b.(class) aria-hidden="true" { (symbol) } " " (name) }
+                    @let appearance = kind.appearance();
+                    span {
+                        b.(appearance.class) aria-hidden="true" { (appearance.symbol) } " " (appearance.name)
+                    }
                 }
                 span.muted { (format_date(self.period.start)) " to " (format_date(self.period.end)) }
             }
@@ -187,9 +198,13 @@ fn render_marks(marks: &[&Mark], axis: &TimeAxis) -> Html {
     html! {
         @for row in rows.iter().filter(|row| !row.is_empty()) {
             svg.marks height="18" { @for mark in row {
-                @let (symbol, class, _) = mark.kind.appearance();
+                @let appearance = mark.kind.appearance();
                 @let text = format!("{}: {}", format_date(mark.at), mark.text);
-                @let shape = html! { text.(class) x=(axis.percent(mark.at)) y="14" { title { (text) } (symbol) } };
+                @let shape = html! {
+                    text.(appearance.class) x=(axis.percent(mark.at)) y="14" {
+                        title { (text) } (appearance.symbol)
+                    }
+                };
                 @if let Some(link) = &mark.link { a href=(link) aria-label=(text) { (shape) } } @else { (shape) }
             } }
         }

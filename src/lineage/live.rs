@@ -298,7 +298,7 @@ impl Tracker {
         measured.witnesses.truncate(MAX_EXAMPLE_HAZARDS);
 
         // Evicting an open run makes its data sets unknown, so this comes before the gauges are built.
-        let (open_runs, dropped_runs) = self.evict(&mut window);
+        let eviction::OpenRunCounts { kept: open_runs, dropped: dropped_runs } = self.evict(&mut window);
         self.copy_gauges_to_aliases(&mut window);
         let left_out = self.add_gauges(&window, &mut measured.gauges);
         let totals = [
@@ -538,7 +538,7 @@ impl Tracker {
             let new = SeriesUsage { first_used: now, last_used: now, last_hazard: UnixMillis::ZERO };
             let usage = self.known.entry(name.clone()).or_insert(new);
             usage.last_used = now;
-            let (_, dataset) = name;
+            let (_subject, dataset) = name;
             let has_hazard = counts.iter().any(|count| *count > 0);
             // An unknown data set may have a hazard, so it gets the same priority.
             if has_hazard || window.unknown.contains(dataset) {

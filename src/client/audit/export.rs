@@ -81,7 +81,7 @@ pub async fn export(
 ) -> Result<ExportedEvent, ExportError> {
     let mut replicas = list_replicas(cluster).await?.into_iter().peekable();
     loop {
-        let (replica, has_gaps) =
+        let ExportSource { replica, has_gaps } =
             replicas.next().expect("the list is not empty, and the last replica returns");
         match export_from(cluster, &replica, has_gaps, directory, on_count).await {
             // Another replica does not help if a local file cannot be written.
@@ -183,14 +183,21 @@ async fn copy_all_plans(
     }
 }
 
-/// Returns the replicas with a database, and whether that database lacks blocks. Complete ones come first.
-async fn list_replicas(cluster: &ClusterConnection) -> Result<Vec<(ReplicaClient, bool)>, ExportError> {
+/// A replica with a database, from which the audit trail can be exported.
+struct ExportSource {
+    replica: ReplicaClient,
+    /// Whether its database lacks blocks.
+    has_gaps: bool,
+}
+
+/// Returns the replicas with a database, those without gaps first. Fails if there is none.
+async fn list_replicas(cluster: &ClusterConnection) -> Result<Vec<ExportSource>, ExportError> {
     let mut found = Vec::new();
     let mut errors = Vec::new();
     for replica in cluster.client.replica_clients() {
         // Any page of the audit trail serves as a probe, because it needs a database and reports its gaps.
         match fetch_page::<AuditPage>(&replica, "/v1/audit/receipts", &[]).await {
-            Ok(page) => found.push((replica, page.has_gaps)),
+            Ok(page) => found.push(ExportSource { replica, has_gaps: page.has_gaps }),
             Err(error) => errors.push(error.message),
         }
     }
@@ -198,7 +205,7 @@ async fn list_replicas(cluster: &ClusterConnection) -> Result<Vec<(ReplicaClient
         errors.dedup();
         return Err(ExportError::NoDatabase(errors));
     }
-    found.sort_by_key(|(_, has_gaps)| *has_gaps);
+    found.sort_by_key(|source| source.has_gaps);
     Ok(found)
 }
 

@@ -131,23 +131,35 @@ impl Offer {
     }
 }
 
-/// Returns the selection of one target, or of all for `None`, with its name for headings and the address of
-/// the page to return to.
-fn selection(target: Option<TargetId>) -> (TargetSelection, String, String) {
+/// The targets that a stop or a resume applies to.
+struct SelectedTargets {
+    targets: TargetSelection,
+    /// Their name in headings.
+    name: String,
+    /// The address of the page to return to.
+    back: String,
+}
+
+/// Selects one target, or all for `None`.
+fn selection(target: Option<TargetId>) -> SelectedTargets {
     match target {
         Some(target) => {
             let name = target.to_string();
             let back = address("target", &[("name", target.as_str())]);
-            (TargetSelection::These([target].into()), name, back)
+            SelectedTargets { targets: TargetSelection::These([target].into()), name, back }
         }
-        None => (TargetSelection::All(AllTargets::All), "all targets".to_owned(), "targets".to_owned()),
+        None => SelectedTargets {
+            targets: TargetSelection::All(AllTargets::All),
+            name: "all targets".to_owned(),
+            back: "targets".to_owned(),
+        },
     }
 }
 
 /// Builds the offer to stop one target, or all if `target` is `None`. A stop is urgent, so this asks no
 /// replica.
 fn stop(context: &Context, target: Option<TargetId>) -> Offer {
-    let (targets, name, back) = selection(target);
+    let SelectedTargets { targets, name, back } = selection(target);
     let scope =
         context.operator().map(|me| context.link.roots.newest_root().operators().scope_of(me.key.id()));
     let content = html! { section.card {
@@ -165,7 +177,7 @@ async fn resume(
     cluster: &ClusterConnection,
     target: Option<TargetId>,
 ) -> Result<Offer, ConsoleError> {
-    let (targets, name, back) = selection(target);
+    let SelectedTargets { targets, name, back } = selection(target);
     let ignore_progress = |_: &str, _: &_| {};
     let active = cluster.client.fetch_active_stops(&targets, &cluster.root, ignore_progress).await?;
     // Group by description, so that one stop of many targets is listed once.

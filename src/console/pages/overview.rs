@@ -26,9 +26,9 @@ pub(crate) async fn show(context: Context) -> Response {
     let (pipelines, page) = tokio::join!(super::pipelines::section(&context), build(&context));
     // Even an error page gets the pipelines, which matter most while the replica is down.
     let mut page = page.unwrap_or_else(|page| *page);
-    if let Some((section, are_pipelines_healthy)) = pipelines {
-        page.content = html! { (section) (page.content) };
-        if !are_pipelines_healthy {
+    if let Some(section) = pipelines {
+        page.content = html! { (section.content) (page.content) };
+        if !section.is_healthy {
             "(!) Overview".clone_into(&mut page.title);
         }
     }

@@ -39,13 +39,20 @@ pub(crate) struct Entered {
     reason: String,
 }
 
-/// Returns the section about pipelines and whether all are well, if the team has a watcher.
-pub(super) async fn section(context: &Context) -> Option<(Html, bool)> {
+/// The overview's section about pipelines.
+pub(super) struct PipelinesSection {
+    pub(super) content: Html,
+    /// Whether every pipeline has been read, and there is no incident.
+    pub(super) is_healthy: bool,
+}
+
+/// Returns the section about pipelines, or `None` if the team has no watcher.
+pub(super) async fn section(context: &Context) -> Option<PipelinesSection> {
     let pipelines = match context.console.watcher.as_ref()?.fetch().await {
         Ok(pipelines) => pipelines,
         Err(error) => {
             let content = html! { h1.health.bad { "The pipelines are unknown" } (notice(Tone::Bad, &prose(&error.to_string()))) };
-            return Some((content, false));
+            return Some(PipelinesSection { content, is_healthy: false });
         }
     };
     let (tone, headline) = headline(&pipelines);
@@ -58,7 +65,7 @@ pub(super) async fn section(context: &Context) -> Option<(Html, bool)> {
         h1.health.(tone.class()) { (headline) }
         @if !incidents.is_empty() { (card("Incidents", &html! {}, &list)) }
     };
-    Some((content, tone == Tone::Good))
+    Some(PipelinesSection { content, is_healthy: tone == Tone::Good })
 }
 
 /// Returns the overview's main heading. It is good only if there is no incident and every pipeline has been

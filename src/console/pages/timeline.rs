@@ -199,7 +199,7 @@ async fn reading_panel(
     let pages = Vec::from_iter(answers.by_url.iter().map(|(_, page)| page));
     // With fewer than f + 1 answers, draw what all of them share. The caption then marks it as a claim.
     let min_replicas = answers.needed.min(answers.by_url.len());
-    let (points, shared_by) = agreed_points(&pages, min_replicas);
+    let AgreedPoints { points, shared_by } = agreed_points(&pages, min_replicas);
     let thresholds = agreed_thresholds(&pages, min_replicas, period.end);
     let trust: Trust = context.trust(shared_by);
     // A missing bound means that the range is open on that side.
@@ -226,9 +226,15 @@ async fn reading_panel(
     Ok(Panel { caption, plot })
 }
 
-/// Returns the points that at least `min_replicas` replicas have, and the lowest number of replicas behind
-/// any of them.
-fn agreed_points<'a>(pages: &[&'a ReadingsPage], min_replicas: usize) -> (Vec<&'a ReadingPoint>, usize) {
+/// The points of a chart on which enough replicas agree.
+struct AgreedPoints<'a> {
+    points: Vec<&'a ReadingPoint>,
+    /// The lowest number of replicas behind any of the points, or 0 if there is no point.
+    shared_by: usize,
+}
+
+/// Returns the points that at least `min_replicas` replicas have. `pages` has one page from each replica.
+fn agreed_points<'a>(pages: &[&'a ReadingsPage], min_replicas: usize) -> AgreedPoints<'a> {
     let mut by_time = BTreeMap::<_, Vec<&ReadingPoint>>::new();
     for page in pages {
         // The map keeps one point for each time, so that no replica counts twice.
@@ -246,7 +252,7 @@ fn agreed_points<'a>(pages: &[&'a ReadingsPage], min_replicas: usize) -> (Vec<&'
             replica_counts.push(count);
         }
     }
-    (points, replica_counts.into_iter().min().unwrap_or(0))
+    AgreedPoints { points, shared_by: replica_counts.into_iter().min().unwrap_or(0) }
 }
 
 /// Returns the periods up to `end` in which at least `min_replicas` replicas report the same condition for a

@@ -16,10 +16,16 @@ use quorate_types::{Millis, UnixMillis};
 /// be compared with all concurrent runs.
 const ENDED_RUN_RETENTION: Millis = Millis::from_secs(3 * 3_600);
 
+/// The numbers of open runs that an eviction kept and dropped.
+pub(super) struct OpenRunCounts {
+    pub(super) kept: usize,
+    pub(super) dropped: usize,
+}
+
 impl Tracker {
-    /// Evicts old steps, links and runs (LIVE-3). Returns the number of runs that stay open and the number of
-    /// open runs dropped. From rules 3 on, the data sets of the latter become unknown in `window`.
-    pub(super) fn evict(&mut self, window: &mut WindowAccumulator) -> (usize, usize) {
+    /// Evicts old steps, links and runs (LIVE-3). From rules 3 on, the data sets of a run that is dropped
+    /// while open become unknown in `window`.
+    pub(super) fn evict(&mut self, window: &mut WindowAccumulator) -> OpenRunCounts {
         let now = self.now;
         self.evict_steps();
 
@@ -55,7 +61,7 @@ impl Tracker {
             }
             self.runs.remove(&key);
         }
-        (kept, dropped)
+        OpenRunCounts { kept, dropped }
     }
 
     /// Returns the time from which ended runs must be kept. A run may name its outputs only when it ends, so

@@ -45,7 +45,7 @@ impl<Job: Clone + Ord, Run: Clone + PartialEq> FailingJobs<Job, Run> {
 
     /// Updates the tracked jobs from the recent failures, and returns those whose runs this poll should read.
     /// `failed` has each run that failed within [`FAILURE_AGE`], newest first. `is_truncated` means that it
-    /// lacks older ones.
+    /// lacks older ones. A run may be repeated, because the number of entries only serves to detect a change.
     pub(super) fn update_and_select(
         &mut self,
         failed: Vec<(Job, Run)>,
@@ -72,7 +72,7 @@ impl<Job: Clone + Ord, Run: Clone + PartialEq> FailingJobs<Job, Run> {
         // For each job, its newest failed run (the first in the list) and its number of failed runs.
         let mut newest_and_count = BTreeMap::new();
         for (job, run) in failed {
-            let (_, failed_runs) = newest_and_count.entry(job).or_insert((run, 0));
+            let (_newest_run, failed_runs) = newest_and_count.entry(job).or_insert((run, 0));
             *failed_runs += 1;
         }
         self.jobs.retain(|job, state| {

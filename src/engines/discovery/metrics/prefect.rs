@@ -139,7 +139,7 @@ impl MetricsPoller {
         selectors: &[Selector],
         now: UnixMillis,
     ) -> Result<Vec<Value>, ListError> {
-        let (mut failed, is_truncated) = list_recent_failures(api, now).await?;
+        let RecentFailures { runs: mut failed, is_truncated } = list_recent_failures(api, now).await?;
         // The list of failures can be truncated, so each deployment that a policy selects gets a placeholder
         // failure without a run ID, which makes it due for a read.
         let selected = sparse::selected_labels(selectors, FAILURES_METRIC, &["deployment"]);
@@ -184,11 +184,21 @@ impl MetricsPoller {
     }
 }
 
-/// Returns the deployment's ID and the run's ID for each recent failure, and whether the list is truncated.
-async fn list_recent_failures(
-    api: &EngineClient,
-    now: UnixMillis,
-) -> Result<(Vec<(String, String)>, bool), ListError> {
+type DeploymentId = String;
+type RunId = String;
+
+/// The runs of deployments that failed within [`FAILURE_AGE`].
+struct RecentFailures {
+    runs: Vec<(DeploymentId, RunId)>,
+    /// Whether a search filled its page, so that older failures may be missing.
+    is_truncated: bool,
+}
+
+/// Lists the recent failures with two searches, each newest first.
+///
+/// A run that both searches find is listed twice. That is harmless: the list only selects the deployments to
+/// read, by whether their entries have changed since the last poll. Failures in a row are counted separately.
+async fn list_recent_failures(api: &EngineClient, now: UnixMillis) -> Result<RecentFailures, ListError> {
     let mut failed = Vec::new();
     let mut is_truncated = false;
     // Search by both times: a run that crashes early may have no end time, and one may fail long after it was
@@ -207,7 +217,7 @@ async fn list_recent_failures(
     for run in &failed {
         ids.push((deserialize_field(run, "/deployment_id")?, deserialize_field(run, "/id")?));
     }
-    Ok((ids, is_truncated))
+    Ok(RecentFailures { runs: ids, is_truncated })
 }
 
 /// Returns the deployments whose names are in the labels `selected`. Several flows can have a deployment of one name.
