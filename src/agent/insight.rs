@@ -102,7 +102,7 @@ impl AgentStatusHandle {
     /// nothing.
     pub(crate) fn record_event(&self, target: &TargetId, event: &AgentEvent) {
         let mut targets = self.lock_targets();
-        let (target_status, _) = targets.entry(target.clone()).or_default();
+        let (target_status, _breaker) = targets.entry(target.clone()).or_default();
         if let AgentEvent::Applied { seq, .. } | AgentEvent::AlreadyThere { seq, .. } = event {
             target_status.plan = *seq;
         } else if let AgentEvent::Idle { why } = event {

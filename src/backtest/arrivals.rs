@@ -132,7 +132,7 @@ impl ArrivalColumns {
             Some(column) if cells.cell(column).is_some() => parse_integer(cells, column)?,
             Some(_) | None => 1,
         };
-        let (_, at) = cells.parse_time()?;
+        let (_as_written, at) = cells.parse_time()?;
         Ok(ArrivalRow { at_ms: at.as_millis(), count, work_ms })
     }
 }

@@ -199,7 +199,7 @@ fn prepare_cluster(
     let policies =
         FleetSize::with_pool_count(setting.targets).policy_file(&agent.public()) + EXTRA_POLICY_TOML;
     let address = |offset| SocketAddr::from(([127, 0, 0, 1], setting.base_port.saturating_add(offset)));
-    let (layout, root, _) = create_cluster(&BootstrapConfig {
+    let (layout, root, _genesis) = create_cluster(&BootstrapConfig {
         folder: setting.directory.clone(),
         policies: PolicyFile::parse("policy.toml", &policies)?,
         speed: ReplaySpeed::REAL_TIME,

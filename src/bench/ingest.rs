@@ -321,8 +321,9 @@ pub async fn serve_endpoint<E>(
 ) -> Result<(), IngestBenchError> {
     let listener = server::listen(([127, 0, 0, 1], 0).into()).await?;
     let url = format!("http://{}/v1/metrics", listener.local_addr()?);
+    // Dropping the task's join handle leaves the task running.
     let (monitor, _) = quorate_ingest::task::spawn(new_monitor(clock::wall_clock()), clock::wall_clock);
-    let (router, _) = quorate_ingest::endpoint::routes(monitor.clone());
+    let (router, _counters) = quorate_ingest::endpoint::routes(monitor.clone());
     let (stop, stopping) = watch::channel(false);
     let server = tokio::spawn(server::serve(listener, router, stopping));
     let close_windows = async move {

@@ -128,7 +128,7 @@ fn group_by_event(mut entries: Vec<(usize, &HistoryEntry)>) -> Vec<Vec<(usize, &
     let mut groups: Vec<Vec<(usize, &HistoryEntry)>> = Vec::new();
     for (replica, entry) in entries {
         if let Some(group) = groups.last_mut()
-            && let (_, first) = group[0]
+            && let (_first_replica, first) = group[0]
             && is_same_event(first, entry)
         {
             let is_replica_counted = group.iter().any(|(other, _)| *other == replica);

@@ -200,6 +200,7 @@ impl LocalCommittee {
         command: &Command,
     ) -> Result<(), NotCommitted> {
         for replica in replicas {
+            // Search all of its blocks, including those that `take_committed` has already returned.
             let (blocks, _) = &self.committed[replica.as_usize()];
             let earlier =
                 blocks.iter().find(|committed| committed.block.payload().commands().contains(command));

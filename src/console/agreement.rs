@@ -86,7 +86,7 @@ impl Agreement {
         // Each of these fields is taken whole, from a replica that has its most frequent value.
         let (with_policies, policies_shared_by) = most_frequent(&statuses, |status| &status.policies)?;
         status.policies = with_policies.policies.clone();
-        let (with_proposals, _) = most_frequent(&statuses, |status| status.waiting_proposals)?;
+        let (with_proposals, _shared_by) = most_frequent(&statuses, |status| status.waiting_proposals)?;
         status.waiting_proposals = with_proposals.waiting_proposals;
         let (with_conduct, conduct_shared_by) = most_frequent(&statuses, |status| &status.conduct)?;
         let (with_margin, margin_shared_by) = most_frequent(&statuses, |status| &status.margin)?;

@@ -351,6 +351,7 @@ impl Source {
     /// Returns the link (the connection and roots) to sign with. It is opened again if a new epoch has
     /// started since the last refresh. If that fails, the old link is returned.
     pub(crate) async fn link_for_signing(&self) -> Arc<Link> {
+        // Signing does not need the cached view of the cluster.
         let (link, _) = self.latest();
         let cluster = link.cluster(EPOCH_CHECK_TIMEOUT);
         // The chain starts at the link's newest root, so it has earlier roots only if a successor was found.

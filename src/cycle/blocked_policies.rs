@@ -188,11 +188,11 @@ fn never_sampled_input<'a>(
     genesis: &'a Genesis,
     readings: &[IndicatorReading],
 ) -> Option<(&'a Policy, &'a Indicator)> {
-    let (_, mut indices) = genesis.declarations().find(|(declared, _)| declared.name == name)?;
+    let (_declared, mut indices) = genesis.declarations().find(|(declared, _)| declared.name == name)?;
     let index = indices.next()?;
     let policy = &genesis.policies[index];
     let indicators = std::iter::once(&policy.indicator).chain(policy.condition.additional_indicators());
-    let (indicator, _) = indicators
+    let (indicator, _reading) = indicators
         .zip(genesis.readings_for_policy(index, readings))
         .find(|(_, reading)| matches!(reading, IndicatorReading::NoSamples { since: None, .. }))?;
     Some((policy, indicator))

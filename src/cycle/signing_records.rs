@@ -94,7 +94,7 @@ impl EndorsementHistory {
             Err(index) => self.endorsed.insert(index, (number, digest)),
         }
         if self.endorsed.len() > MAX_SUBJECTS_PER_NAME {
-            let (oldest, _) = self.endorsed.remove(0);
+            let (oldest, _digest) = self.endorsed.remove(0);
             self.forgotten = self.forgotten.max(Some(oldest));
         }
     }

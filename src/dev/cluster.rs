@@ -62,6 +62,7 @@ fn describe_external_targets(genesis: &Genesis, served: &BTreeMap<TargetId, Path
 fn policy_change_warning(path: &Path, created: &Genesis, speed: ReplaySpeed) -> Option<String> {
     let file = path.display();
     let policies = PolicyFile::read(path).map(|file| file.genesis_with_defaults_from(created));
+    // The outer result is from reading the file, and the inner one from building its genesis.
     let problem = match policies {
         Ok(Ok(genesis)) => {
             // The cluster's genesis was scaled for its speed, so the file must be scaled too.
@@ -224,7 +225,7 @@ impl DevCluster {
         self.await_output(&event_json_fragment("ready"), names, &mut interrupted, show).await?;
         let apis: Vec<String> = (0..self.settings.replicas)
             .map(|index| {
-                let (_, api) = self.settings.replica_addresses(index);
+                let (_peer, api) = self.settings.replica_addresses(index);
                 format!("http://{api}")
             })
             .collect();
@@ -327,7 +328,7 @@ impl DevCluster {
             replicas,
             now,
         };
-        let (_, root, genesis) =
+        let (_layout, root, genesis) =
             create_cluster_with_agent_keys(&bootstrap, agent_keys_for(&bootstrap.policies))?;
         let size = root.committee().size();
         show(DevClusterUpdate::Step(format!(

@@ -169,7 +169,7 @@ fn listening_inode(line: &str, port: u16) -> Option<&str> {
     const STATE_FIELD: usize = 3;
     const INODE_FIELD: usize = 9;
     let field = |index| line.split_whitespace().nth(index);
-    let (_, hex_port) = field(LOCAL_ADDRESS_FIELD)?.rsplit_once(':')?;
+    let (_hex_address, hex_port) = field(LOCAL_ADDRESS_FIELD)?.rsplit_once(':')?;
     let listens = field(STATE_FIELD)? == TCP_LISTEN && u16::from_str_radix(hex_port, 16) == Ok(port);
     if listens { field(INODE_FIELD) } else { None }
 }

@@ -254,6 +254,7 @@ impl fmt::Display for Finding {
         if let Some(claim) = &self.claim {
             write!(f, " {claim}")?;
         }
+        // The wording for each symptom below needs both values. With fewer, all symptoms are written alike.
         let (observed, against) = match (self.observed, self.against) {
             (Some(observed), Some(against)) => (observed, against),
             (Some(observed), None) => return write!(f, " {observed}"),

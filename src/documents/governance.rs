@@ -147,6 +147,7 @@ impl Policy {
         if selector.name != CALENDAR_SERIES || self.over.is_some() {
             return None;
         }
+        // The first attribute's value should be the calendar's name. The comparison below checks its key.
         let (_, AttributeValue::Text(calendar)) = selector.attributes.iter().next()? else { return None };
         // The policy has a calendar condition only if it is exactly what one of the two schedules produces.
         let schedules = [true, false].map(|is_during| Schedule { calendar: calendar.clone(), is_during });

@@ -274,7 +274,7 @@ impl<'a> ChainWalk<'a> {
                 detail,
             ));
         };
-        let (decision, _) = self.evaluation.decision(self.index);
+        let (decision, _decided_in) = self.evaluation.decision(self.index);
         if let PolicyDecision::Held { why: why @ HoldReason::Unwitnessed { .. } } = decision {
             return Err(holds::obstacle(why, self.policy, action));
         }
@@ -305,7 +305,7 @@ impl<'a> ChainWalk<'a> {
     /// Returns, as the error, an obstacle that does not end by itself: a template's halt, or a dead end such as a
     /// pool at its `max`. These explain more than the cooldown or budget that the planner may have named.
     fn check_lasting_obstacles(&self, action: &PolicyAction) -> Check {
-        let (decision, _) = self.evaluation.decision(self.index);
+        let (decision, _decided_in) = self.evaluation.decision(self.index);
         // A halt still allows rollbacks, so it only explains a decision to hold back.
         if matches!(decision, PolicyDecision::Held { .. })
             && let Some(halt) = self.halt(action)
@@ -369,7 +369,7 @@ impl<'a> ChainWalk<'a> {
 
     /// Returns the obstacle if the policy or its target is in shadow mode, or it lacks a required witness.
     fn shadow_obstacle(&self, action: &PolicyAction) -> Option<Box<Obstacle>> {
-        let (decision, _) = self.evaluation.decision(self.index);
+        let (decision, _decided_in) = self.evaluation.decision(self.index);
         let genesis = self.cycle.state().genesis();
         let target = genesis.target(&action.target);
         let next = if action.controls.mode == PolicyMode::Shadow {

@@ -520,7 +520,7 @@ impl DecisionRecorder {
         }
         let mut readings = evaluation.readings(index);
         let reading = readings.next()?;
-        let (decision, _) = evaluation.decision(index);
+        let (decision, _decided_in) = evaluation.decision(index);
         let is_quiet = matches!(
             decision,
             PolicyDecision::Quiet { why: QuietReason::NoSymptom | QuietReason::NeverSeen }
@@ -553,7 +553,9 @@ fn record_new_shadow_plan(
     result: &CycleResult,
     history: &mut HistoryBuilder<'_>,
 ) {
-    let (PolicyDecision::Advised { target, from, to, .. }, _) = evaluation.decision(index) else { return };
+    let (PolicyDecision::Advised { target, from, to, .. }, _decided_in) = evaluation.decision(index) else {
+        return;
+    };
     let state = cycle.state();
     let policy = &state.genesis().policies[index];
     let target_state = state.genesis().target_index(target).and_then(|index| state.target(index));

@@ -77,10 +77,10 @@ impl WorstSeries {
     fn worst(&self, policy: &Policy) -> Option<(Vec<String>, String)> {
         let threshold = Threshold::of(policy)?;
         let series = self.0.get(&policy.name)?.iter();
-        let mut series: Vec<_> = series.map(|(key, (severity, _))| (key, *severity)).collect();
+        let mut series: Vec<_> = series.map(|(key, (severity, _last_seen))| (key, *severity)).collect();
         series.sort_by_key(|(_, severity)| std::cmp::Reverse(*severity));
         let enter = threshold.severity(threshold.enter);
-        let (_, highest_severity) = *series.first()?;
+        let (_key, highest_severity) = *series.first()?;
         // Prefer the series that are past the threshold to those that are still recovering.
         if highest_severity >= enter {
             series.retain(|(_, severity)| *severity >= enter);

@@ -118,6 +118,7 @@ impl fmt::Display for ProposedChange {
 
 impl fmt::Display for ProposalAction {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        // The actions on an existing proposal share the format below. The others are written at once.
         let (verb, target, proposal) = match self {
             Self::Submit(change) => return write!(f, "propose {change}"),
             Self::Disable { proposer } => return write!(f, "disable proposer {}", proposer.escape_debug()),

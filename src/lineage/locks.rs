@@ -237,7 +237,7 @@ struct RunEdge {
 fn forks_and_joins(steps: &[ProgramStep<'_>], runs: &Runs) -> BTreeSet<RunEdge> {
     let mut first_and_last_steps: BTreeMap<NameHash, (usize, usize)> = BTreeMap::new();
     for (index, step) in steps.iter().enumerate() {
-        let (_, last) = first_and_last_steps.entry(step.run).or_insert((index, index));
+        let (_first, last) = first_and_last_steps.entry(step.run).or_insert((index, index));
         *last = index;
     }
     let mut edges = BTreeSet::new();

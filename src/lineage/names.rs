@@ -45,7 +45,8 @@ enum NamingStyle {
     Other,
 }
 
-/// Returns the canonical name, the default port and the naming style for a URI scheme.
+/// Returns the canonical name, the default port and the naming style for a URI scheme. The port includes its
+/// colon, and is empty if the scheme has no default.
 fn scheme_conventions(scheme: &str) -> (&str, &'static str, NamingStyle) {
     use NamingStyle::{LowerTable, Object, Other, Path, Stream, Table, UpperTable};
     match scheme {
@@ -154,7 +155,7 @@ pub(crate) fn canonicalize_name(namespace: &str, name: &str, version: RulesVersi
     let Some(NamespaceUri { scheme: written_scheme, host, mut path }) = NamespaceUri::parse(namespace) else {
         return normalize_name(namespace.strip_suffix(':').unwrap_or(namespace).to_owned(), name);
     };
-    let (scheme, port, _) = scheme_conventions(&written_scheme);
+    let (scheme, port, _naming_style) = scheme_conventions(&written_scheme);
 
     let mut name = name.to_owned();
     if ["s3", "gs", "abfss", "hdfs", "file"].contains(&scheme) {

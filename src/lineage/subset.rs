@@ -63,6 +63,8 @@ fn comparison_rows(left: Json<'_>, comparison: &str, right: Json<'_>) -> Option<
     let is_mirrored = with_field_on_left.is_none();
     let (column, value) = with_field_on_left.or_else(|| pair(right, left))?;
     let column = NameHash::hash_case_insensitive(&column);
+    // Equality selects the same rows in either order. An inequality gives a bound, whose side depends on the
+    // order.
     let (is_greater, bound) = match comparison {
         "EQUAL" => return Some(RowSet::rows_equal_to(column, &value)),
         "GREATER_THAN" => (true, Excluded(&*value)),

@@ -159,7 +159,7 @@ impl Catalog {
         for series in by_metric {
             let longest = series.iter().filter_map(known_interval).max();
             let unit = series.iter().find_map(|(_, summary)| time_unit_of(summary));
-            let ((key, _), _) = &series[0];
+            let ((key, _kind), _summary) = &series[0];
             let metric =
                 self.sources.get_mut(&key.source).and_then(|source| source.metrics.get_mut(&key.name));
             let Some(metric) = metric else { continue };

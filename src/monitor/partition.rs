@@ -185,7 +185,8 @@ impl SourcePartition {
         output: &mut SortedSummaries,
         without_baseline: &mut BTreeSet<SourceId>,
     ) -> BTreeMap<SourceId, u64> {
-        // Earlier windows are not reported, but their samples must still advance the streams.
+        // Earlier windows are not reported, so their summaries are dropped. Their samples must still advance
+        // the streams, and their end markers must still end gauges.
         while let Some(window) = self.oldest_window().filter(|oldest| *oldest < closing.window) {
             let mut ignored_sources = BTreeSet::new();
             let (_, ended) = self.close_window(&Closing { window, ..*closing }, &mut ignored_sources);

@@ -60,7 +60,7 @@ impl<V: Clone + Ord + MemoryWeight> SampleSet<V> {
             },
             Some(_) | None => self.retained.len(),
         };
-        let (_, value) = &sample;
+        let (_time, value) = &sample;
         let gained = value.weight().cast_signed();
         if self.retained.len() < limit {
             if self.retained.is_empty() {

@@ -27,6 +27,7 @@ pub(crate) fn decode(bytes: &[u8]) -> Result<(Cow<'_, str>, Option<u8>), TableEr
         // Times, numbers and separators have the same bytes in every code page.
         _ => WINDOWS_1252,
     };
+    // Malformed bytes become replacement characters, and are not reported as an error here.
     let (mut text, ..) = encoding.decode(bytes);
     // Lines that end in a lone carriage return would not be counted.
     if text.contains('\r') && !text.contains('\n') {

@@ -52,12 +52,12 @@ pub(crate) fn parse_date(text: &str) -> Option<ParsedDate> {
     // key. That key is a digit, so no real separator equals it.
     let mark = text.chars().find(|c| !c.is_ascii_digit())?;
     let mark = if mark.is_alphabetic() { KEY_FOR_ANY_LETTER } else { mark };
-    let (_, forms) = DATE_FORMATS.iter().find(|(first, _)| *first == mark)?;
+    let (_mark, forms) = DATE_FORMATS.iter().find(|(first, _)| *first == mark)?;
     if let Some(moment) = forms.iter().find_map(|form| parse_with_format(form, text)) {
         return Some(ParsedDate::Unambiguous(moment.at));
     }
     // A date that does not start with its year can have the day or the month first, so try both.
-    let (_, day_first, month_first) = AMBIGUOUS_DATE_FORMATS.iter().find(|(first, ..)| *first == mark)?;
+    let (_mark, day_first, month_first) = AMBIGUOUS_DATE_FORMATS.iter().find(|(first, ..)| *first == mark)?;
     match (parse_with_format(day_first, text), parse_with_format(month_first, text)) {
         // The day equals the month, so the order does not matter.
         (Some(one), Some(other)) if one == other => Some(ParsedDate::Unambiguous(one.at)),

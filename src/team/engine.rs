@@ -77,7 +77,7 @@ pub async fn list_objects(
     Ok(Some(objects))
 }
 
-/// Returns whether the agent's login may change the members of each of these patterns.
+/// Returns each pattern's name, and whether the agent's login may change that pattern's members.
 pub async fn check_permissions<'a>(
     directory: &TeamDirectory,
     patterns: impl IntoIterator<Item = &'a Pattern>,

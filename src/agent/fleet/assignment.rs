@@ -230,6 +230,7 @@ impl<T: TargetProvider> WorkerAssignment<T> {
                 TargetAuthorization::ByRoster { owners, labels: Digest::of_value(&labels) }
             }
         };
+        // The `?` returns `None` if the settings do not select the target.
         Some(match self.targets.actuator_with_labels(target, &labels)? {
             Ok((actuator, engine)) => {
                 self.load_worker(target, authorization, actuator, engine).map_err(WorkerError::State)

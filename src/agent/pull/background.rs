@@ -120,7 +120,7 @@ impl AgentReplicaClient {
         );
         let mut new_targets_by_replica = Vec::new();
         while new_targets_by_replica.len() < self.required_responses() {
-            let (_, response) = responses.next().await?;
+            let (_replica, response) = responses.next().await?;
             if let Ok(response) = response
                 && response.status.is_success()
                 && let Ok(parsed) = serde_json::from_slice::<StateReportResponse>(&response.body)

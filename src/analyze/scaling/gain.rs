@@ -555,7 +555,7 @@ impl ScaleUpEvaluator {
         growth: f64,
         context: Context<'_>,
     ) -> Option<Verdict> {
-        // This is the limit that a bottleneck would set.
+        // This is the limit that a bottleneck would set. The measurement behind it is not needed here.
         let (_, limit) = self.best_size(before, period);
         let cooldown = if let Check::Cooldown(until) = self.check { Some(until) } else { None };
         // A recent trial showed no bottleneck, so wait before trying again.

@@ -68,6 +68,7 @@ impl LinearTrend {
         self.values_in_block = 0;
         // Merge neighbouring blocks, so that a bounded number of them covers the whole history.
         if self.means.len() == MAX_BLOCKS {
+            // `MAX_BLOCKS` is even, so no block is left over.
             let (pairs, _) = self.means.as_chunks();
             self.means = pairs.iter().map(|[first, second]| 0.5 * (first + second)).collect();
             self.block_size *= 2;

@@ -81,7 +81,7 @@ impl<'a> QueueLengthSearch<'a> {
         const MAX_MISSES_IN_A_ROW: u32 = 2;
         const ONE_JOB_PER_WORKER: u64 = 100;
         let scale_down_window = Millis::new(SCALE_DOWN_STABILIZATION_MS);
-        let (min, _) = self.bounds;
+        let (min, _max) = self.bounds;
         let mut best = QueueLengthSettings { target_hundredths: TARGETS[0], scale_down_window, min };
         // A miss is a target that causes more violations than the best one, or changes nothing.
         let mut misses_in_a_row = 0;
@@ -106,7 +106,7 @@ impl<'a> QueueLengthSearch<'a> {
     /// Tunes the scale-down window, the minimum size and the target of jobs per worker in turn. Returns the
     /// best settings and their result.
     pub fn tune_all(&mut self) -> (QueueLengthSettings, BaselineResult) {
-        let (mut best, _) = self.tune_target();
+        let (mut best, _result) = self.tune_target();
         let (lowest, highest) = self.bounds;
         // The candidates for the minimum size are percentages of the workers that the load needs on average.
         let load = self.scenario.mean_workers();
@@ -156,7 +156,8 @@ impl<'a> QueueLengthSearch<'a> {
     /// when the autoscaler first runs, so this runs the scenario for each time in [`PHASES_MS`] and takes the
     /// median.
     fn measure(&mut self, settings: QueueLengthSettings) -> BaselineResult {
-        let (_, max) = self.bounds;
+        // The minimum size is one of the tuned settings, so only the maximum comes from the bounds.
+        let (_min, max) = self.bounds;
         let run_with_first_tick_at = |first_tick_ms| {
             let default = Stabilizer::new(self.initial, (settings.min, max));
             let stabilizer = Stabilizer {

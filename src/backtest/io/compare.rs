@@ -84,7 +84,7 @@ pub fn measure_baselines<E>(
     report(format!("static, the smallest that serves: {workers}"), smallest_result)?;
     on_progress("foresight");
     // A static pool that meets the service level is an upper bound for the search.
-    let (_, max) = bounds;
+    let (_min, max) = bounds;
     let largest_pool = smallest.map_or(max, |(workers, _)| workers);
     report("foresight".to_owned(), measure_foresight(scenario, largest_pool))?;
     on_row(ComparisonRow {

@@ -75,7 +75,7 @@ impl Replays {
         let mut results = self.running.drain(..).map(ReplayWorker::finish);
         // If no data arrived, no replay was started.
         let (file, charts) = results.next().unwrap_or_else(|| (ReplayOutcome::default(), self.charts.take()));
-        let (mut baseline, _) = results.next().unwrap_or_default();
+        let (mut baseline, _no_charts) = results.next().unwrap_or_default();
         self.charts = charts;
         // Leave out the baseline's policies that the recorded data could not answer.
         baseline.totals.retain(|name, _| !self.not_compared.contains(name));

@@ -119,6 +119,7 @@ fn start<E>(
     let me = ReplicaIndex::new(setting.place);
     let secret = replica_secret_key(setting.place);
     let config = Config::new(committee.clone(), me, secret.clone());
+    // The benchmark has no application state to restore, so it drops the recovered history.
     let (mut opened, _) = task::open(config, &setting.journal, Salt::new([0; SALT_BYTES]))?;
     opened.write_batches_on_arrival();
     let (links, inbox) = PeerLinks::start(LinksConfig {

@@ -109,7 +109,7 @@ pub(crate) fn expiry_warning(root: &Root) -> Option<String> {
 /// does not prove that the root is valid.
 pub(crate) fn predict_rejection_reason(before: &VerifiedRoot, next: &Root) -> Option<String> {
     // A root that is invalid in itself gives `None` here, because building or signing it reports that error.
-    let (committee, _) = next.check_as_successor(before.as_predecessor()).ok()?;
+    let (committee, _operators) = next.check_as_successor(before.as_predecessor()).ok()?;
     if let Err(refusal) = check_succession(before.committee(), &committee, next, Some(wall_clock())) {
         return Some(format!("the replicas would refuse this root: {refusal}"));
     }

@@ -150,7 +150,7 @@ pub(crate) async fn run(arguments: ProposeArgs, output: CliOutput) -> Result<Exi
     }
 
     let request = OperatorAction::Proposal { action: ProposalAction::Submit(Box::new(change)) };
-    let (_, committed) = session.commit(request).await.map_err(|error| {
+    let (_request, committed) = session.commit(request).await.map_err(|error| {
         let failure = Failure::from(error);
         // A refusal is final. After any other error, the request may still be committed.
         if failure.code() == ExitCode::Refused {

@@ -229,7 +229,7 @@ async fn vote(
     output: CliOutput,
 ) -> Result<ExitCode, Failure> {
     let session = operator.open_session(output).await?;
-    let (overview, _) = session.replicas.await_conduct_overview(accept_any).await?;
+    let (overview, _statuses) = session.replicas.await_conduct_overview(accept_any).await?;
     let motion = build_motion(overview.settings);
     if matches!(motion, Motion::Settings { .. }) {
         output.human_line(format_args!("current settings: {}", overview.settings))?;

@@ -63,7 +63,8 @@ pub(crate) async fn run(arguments: UpArgs, output: CliOutput) -> Result<ExitCode
     let directory = TeamDirectory::find(arguments.directory.dir.as_deref())?;
     let telemetry =
         telemetry::init(&telemetry::TelemetryConfig::default()).map_err(Failure::operation_error)?;
-    // The watcher reads this file too, so nothing could page if it is invalid.
+    // The watcher reads this file too, so nothing could page if it is invalid. Its on-call settings
+    // are loaded here only to validate them.
     let (config, _) = read_replica_file(&directory.replica_file()).map_err(Failure::config_error)?;
     if arguments.metrics_to.is_none() {
         check_default_metrics_url(&directory, &config, output)?;

@@ -63,7 +63,7 @@ impl OperatorClient {
                     overview => Some(overview.as_ref()),
                 }
             });
-            if let Tally::Agreed(overview, _) = tally {
+            if let Tally::Agreed(overview, _count) = tally {
                 agreed = Some(overview.cloned());
             }
             // Continue after agreement until every replica has answered, because the caller needs their

@@ -111,7 +111,7 @@ fn check_inputs(
     let mut indicators = Vec::new();
     let mut unread = inputs;
     for name in expression.names() {
-        let (_, input) =
+        let (_name, input) =
             unread.remove_entry(name.as_str()).expect("the expression refers only to declared inputs");
         indicators.push(check_input(input, source)?);
     }
@@ -365,6 +365,8 @@ impl ExpressionCompiler<'_> {
         at: usize,
     ) -> Result<(), ExpressionParseError> {
         let compare = ExpressionStep::Compare;
+        // `&&`, `||`, `found` and negation have their own functions, which emit all their steps. Any other
+        // valid call is one step, which is emitted below after its operands.
         let step = match (name, operands) {
             (operators::LOGICAL_AND | operators::LOGICAL_OR, _) => {
                 return self.lower_logical_chain(name, operands, at);

@@ -94,6 +94,7 @@ fn undoes(up: &PolicyAction, down: &PolicyAction, kind: Option<&TargetKind>) -> 
     };
     // Find how high `up` and how low `down` can drive the target. Repeated steps end at the target's limits.
     let (highest, lowest) = match (up.change, down.change) {
+        // Switches and choices have no size, so their actions alone decide.
         (ActionKind::Resume | ActionKind::ResumeManualPause, ActionKind::Pause) => return true,
         (ActionKind::Choose(one), ActionKind::Choose(other)) => return one != other,
         (ActionKind::AddSlots(1..), ActionKind::AddSlots(..0)) => (max, min),

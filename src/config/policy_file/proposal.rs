@@ -109,7 +109,7 @@ impl EngineListing {
         if let DiscoveredState::Contested(why) = found {
             return Some(why);
         }
-        let (key, _) = self.metric_label_if_needed(id, values)?;
+        let (key, _value) = self.metric_label_if_needed(id, values)?;
         (!labels.contains_key(key)).then_some(
             "the engine's metrics use another name for this target; add that name to the target's `labels` \
              (docs/fleets.md)",

@@ -79,6 +79,7 @@ pub(crate) enum ObservedMessage {
 impl ObservedMessage {
     /// Classifies a message from peer `from` for the conduct counters.
     pub(crate) fn from_message(from: ReplicaIndex, message: &Message) -> Self {
+        // Only a vote needs the check below. Any other message is classified by its type alone.
         let (kind, vote) = match message {
             Message::Commands(_) => return Self::Batch,
             Message::Vote(vote) => (StatementKind::Vote, vote),

@@ -242,6 +242,7 @@ fn read_block_from_checkpoint_record<D: Disk>(
     journal: &Journal<D>,
     location: EntryLocation,
 ) -> Result<Option<CommittedBlock>, JournalError> {
+    // The entry's kind is not checked, because the archive's index holds this location for such an entry.
     let (_, payload) = journal.read(location)?;
     match borsh::from_slice(&payload) {
         Ok(CheckpointRecordPart::Block { block, certificate: Some(certificate) }) => {
@@ -276,6 +277,7 @@ fn read_commit_certificate<D: Disk>(
     journal: &Journal<D>,
     location: EntryLocation,
 ) -> Result<Option<QuorumCertificate>, JournalError> {
+    // The entry's kind is not checked, because the archive's index holds this location for a certificate.
     let (_, payload) = journal.read(location)?;
     match borsh::from_slice(&payload) {
         Ok(ConsensusRecord::Committed { certificate, .. }) => Ok(Some(certificate)),

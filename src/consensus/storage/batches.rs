@@ -296,6 +296,7 @@ pub(super) fn read_outline_at<D: Disk>(
     for run in &outline.runs {
         if let Entry::Vacant(vacant) = batches.entry(run.batch) {
             let (offset, payload_bytes) = run.batch;
+            // The entry's kind is not checked, because `reassemble` verifies the block's ID.
             let (_, bytes) = journal.read(location.in_same_segment(offset, payload_bytes))?;
             // A malformed batch counts as empty, which makes the reassembly fail.
             vacant.insert(read_batch(bytes.into()).unwrap_or_default());

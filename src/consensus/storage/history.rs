@@ -644,6 +644,7 @@ fn read_chunk<D: Disk>(
     journal: &Journal<D>,
     location: EntryLocation,
 ) -> Result<Option<Arc<[u8]>>, JournalError> {
+    // The entry's kind is not checked, because `location` comes from a checkpoint record's list of chunks.
     let (_, payload) = journal.read(location)?;
     match borsh::from_slice(&payload) {
         Ok(CheckpointRecordPart::Chunk(chunk)) => Ok(Some(chunk)),

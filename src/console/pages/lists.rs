@@ -111,7 +111,7 @@ pub(crate) async fn targets(context: Context, query: Result<Query<ListQuery>, Qu
         };
         let mut rows = Vec::from_iter(loaded.agreement.status.targets.iter().filter(is_shown));
         rows.sort_by_cached_key(|row| {
-            let (tone, _) = states.of_target(row);
+            let (tone, _text) = states.of_target(row);
             sort_key_by_urgency(tone)
         });
 
@@ -229,7 +229,7 @@ impl<'a> States<'a> {
     fn passes_target_filter(&self, row: &TargetStatus, filter: &str) -> bool {
         match filter {
             "attention" => {
-                let (tone, _) = self.of_target(row);
+                let (tone, _text) = self.of_target(row);
                 // Tones are ordered from the most to the least urgent.
                 tone <= Tone::Warning
             }
@@ -335,7 +335,7 @@ pub(crate) async fn policies(context: Context, query: Result<Query<ListQuery>, Q
         let mut rows = Vec::from_iter(loaded.genesis.policies.iter().filter(is_shown));
         rows.sort_by_cached_key(|policy| {
             let is_firing = states.firing.contains(policy.name.as_str());
-            let (tone, _) = states.of_policy(policy);
+            let (tone, _text) = states.of_policy(policy);
             (std::cmp::Reverse(is_firing), sort_key_by_urgency(tone))
         });
         let render_row = |policy: &&Policy| {

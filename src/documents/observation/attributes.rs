@@ -77,6 +77,7 @@ fn compare_encoded(one: &[u8], other: &[u8]) -> Option<Ordering> {
     let one = one.get(LENGTH_BYTES..)?;
     let other = other.get(LENGTH_BYTES..)?;
     // Find the common prefix eight bytes at a time. A text that ends within it needs no comparison.
+    // Ignoring the last few bytes can only make the prefix shorter, so that more texts are compared.
     let (one_words, _) = one.as_chunks::<8>();
     let (other_words, _) = other.as_chunks::<8>();
     let words = one_words.iter().zip(other_words);

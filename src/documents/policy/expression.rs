@@ -248,6 +248,7 @@ impl Expression {
                 check_operands(ValueType::Condition, operands).map(|()| ValueType::Condition)
             }
             ExpressionStep::Choose => {
+                // The three operands are the condition and the two branches.
                 check_operands(ValueType::Condition, &operands[..1])?;
                 // Both branches must have the same type.
                 let (_, kind) = operands[1];

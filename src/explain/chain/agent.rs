@@ -116,7 +116,7 @@ impl ChainWalk<'_> {
     /// Returns the advice to stop the target first if it is suspended, and otherwise an empty string. `quorate
     /// resume` alone does not end a suspension.
     fn stop_command_before_resume(&self, target: &TargetId) -> String {
-        let (decision, _) = self.evaluation.decision(self.index);
+        let (decision, _decided_in) = self.evaluation.decision(self.index);
         let is_suspended = matches!(decision, PolicyDecision::Held { why: HoldReason::KeepsFailing { .. } });
         if is_suspended { format!("`quorate stop --target {target}` and ") } else { String::new() }
     }

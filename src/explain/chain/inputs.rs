@@ -26,7 +26,7 @@ impl ChainWalk<'_> {
     /// Checks the preconditions ("links") from the arrival of telemetry up to the policy's condition, and
     /// records those that are satisfied. Returns the first obstacle as the error.
     pub(super) fn check_inputs(&mut self) -> Check {
-        let (decision, _) = self.evaluation.decision(self.index);
+        let (decision, _decided_in) = self.evaluation.decision(self.index);
         let finding = self.evaluation.finding(self.index);
         if self.evaluation.window.finality == Finality::Unconfirmed {
             return Err(self.too_few_reports());
@@ -64,7 +64,7 @@ impl ChainWalk<'_> {
 
     /// Returns whether this loss of an input is the reason why the policy does nothing.
     fn is_cause_of_inaction(&self, loss: Loss) -> bool {
-        let (decision, _) = self.evaluation.decision(self.index);
+        let (decision, _decided_in) = self.evaluation.decision(self.index);
         let symptom = self.evaluation.finding(self.index).map(|finding| finding.symptom);
         let found_nothing = matches!(decision, PolicyDecision::Quiet { .. });
         match loss {

@@ -65,7 +65,7 @@ impl<'a> ChainWalk<'a> {
     /// Returns whether the newest window has proven the condition true or false, so that a missing input does
     /// not matter. An expression may not need all its inputs.
     pub(super) fn is_decided(&self) -> bool {
-        let (decision, _) = self.evaluation.decision(self.index);
+        let (decision, _decided_in) = self.evaluation.decision(self.index);
         match self.evaluation.finding(self.index) {
             // An autoscaler has a finding even if it lacks some inputs, so its finding proves nothing about
             // them.

@@ -237,7 +237,7 @@ impl ChainWalk<'_> {
     /// applies wins. `Held` means that people have chosen not to act, and `Unanswered` that the loop cannot
     /// act.
     fn judge_symptom(&self, action: &PolicyAction) -> Judgement {
-        let (decision, _) = self.evaluation.decision(self.index);
+        let (decision, _decided_in) = self.evaluation.decision(self.index);
         let judged = |verdict, obstacle| Judgement::new(verdict, Some(obstacle));
         let planner_hold = if let PolicyDecision::Held { why } = decision { Some(why) } else { None };
         // A stop, a freeze, shadow mode or a pending approval.

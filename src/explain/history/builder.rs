@@ -315,6 +315,8 @@ impl HistoryBuilder<'_> {
         let action = &request.request().request;
         let who = format!("{} ({})", operator.name, operator.owner);
         let scope = self.state.operators().scope_of(operator.key.id());
+        // Approvals, rejections, policy signatures and suspensions have their own wording, so their arms add
+        // the entry and return. All other requests share the entry that is built below.
         let (kind, targets) = match action {
             OperatorAction::Approve { target, plan } => {
                 return self.add_approval(&who, "approved", target, *plan);

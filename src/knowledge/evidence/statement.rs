@@ -199,6 +199,7 @@ fn decode_slot(
         StatementKind::Checkpoint => {
             StatementSlot::Height(decode_body::<CheckpointStatementBody>(body)?.height)
         }
+        // A tick has no slot, so two ticks never contradict each other.
         StatementKind::Tick => return Err(EvidenceError::NoContradiction),
     };
     Ok(slot)

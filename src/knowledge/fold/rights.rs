@@ -36,6 +36,8 @@ pub(super) fn check_rights(
 ) -> Result<(), OperatorRefusal> {
     let signer = request.operator();
     let action = &request.request().request;
+    // The first two arms decide at once. The others find the request's kind and targets, which are then
+    // checked against the signer's scope.
     let (kind, targets): (_, Vec<&TargetId>) = match action {
         // A suspension needs no scope.
         OperatorAction::Suspend { keyid } => {

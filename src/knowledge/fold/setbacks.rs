@@ -129,6 +129,7 @@ impl TemplateFailures {
     /// Rebuilds the keys of the halts. A key includes its targets' pattern, which a target may have joined or left.
     fn rekey_halts(&mut self, genesis: &Genesis) {
         for (name, halt) in std::mem::take(&mut self.halts) {
+            // The old pattern in the key is discarded, because `halt_name` adds the current one.
             let (template_name, _) = split_halt_name(&name);
             for target in halt.targets.iter().filter_map(|target| genesis.target(target)) {
                 let moved = self.halts.entry(target.halt_name(template_name));

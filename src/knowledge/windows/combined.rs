@@ -67,6 +67,7 @@ pub(super) fn to_combined(summary: &SeriesSummary) -> Option<Cow<'_, CombinedSer
             ..CombinedGrowth::default()
         }))
     };
+    // Only the three kinds of the earlier form need a conversion.
     let value = match *summary {
         SeriesSummary::Combined(ref series) => return Some(Cow::Borrowed(series)),
         SeriesSummary::Awaited(_) | SeriesSummary::Incomplete(_) => return None,

@@ -186,6 +186,7 @@ impl<'a> IndexedReport<'a> {
     pub(super) fn read(&self, indicator: &Indicator, query: Query) -> ReportReading {
         let selector = &indicator.selector;
         let matching = self.series.entries(selector).chain(self.awaited.series.entries(selector));
+        // The upper bound of the size hint gives the number of candidates without visiting them.
         let (_, max_candidates) = matching.size_hint();
         let is_small = max_candidates.is_some_and(|candidates| candidates < CACHE_THRESHOLD_SERIES);
         let compute = || {
@@ -373,6 +374,8 @@ pub(super) fn compute_statistic(
     statistic: Statistic,
     summary: &SeriesSummary,
 ) -> Option<Interval> {
+    // A combined series and a quantile can give a range, which their arms return. Any other statistic is one
+    // exact value.
     let value = match (summary, statistic) {
         (SeriesSummary::Combined(series), _) => {
             return combined::series_value(series, statistic, Query::new(IncreaseMode::InWindow));

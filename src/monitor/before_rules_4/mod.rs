@@ -104,7 +104,7 @@ fn newest_sample_times(window: &WindowSamples) -> Vec<(SeriesId, UnixNanos)> {
         series: SeriesId,
         samples: &SampleSet<V>,
     ) -> Option<(SeriesId, UnixNanos)> {
-        let (time, _) = samples.retained_samples().back()?;
+        let (time, _value) = samples.retained_samples().back()?;
         Some((series, *time))
     }
     let levels = window.levels.iter().filter_map(|(key, samples)| newest_time_of(key.series, samples));

@@ -160,7 +160,7 @@ impl Monitor {
         }
         // Heartbeats that no policy reads use only the remaining capacity. Omitting them is not a loss.
         if !heartbeats.is_empty() {
-            let (mut heartbeats, _) =
+            let (mut heartbeats, _left_out) =
                 capacity.remaining_after(&summary).allocate(heartbeats, &self.priority_sources, rules);
             summary.series.append(&mut heartbeats.series);
         }

@@ -49,7 +49,7 @@ impl PageLinks {
         // `{name}` can be filled in only if all subjects have the same name, and it is not a pattern.
         let has_one_name =
             !name.contains('*') && subjects.iter().all(|subject| subject.names.first() == Some(name));
-        let (_, url) = self.0.iter().find(|(pattern, url)| {
+        let (_pattern, url) = self.0.iter().find(|(pattern, url)| {
             let can_be_filled_in = has_one_name || !url.contains(PLACEHOLDER);
             can_be_filled_in && subjects.iter().all(|subject| subject.has_name(pattern))
         })?;

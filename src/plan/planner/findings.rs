@@ -38,6 +38,7 @@ impl CyclePlanner<'_> {
         let Some(finding) = chosen else {
             return Err(PolicyDecision::Quiet { why: self.reason_for_no_finding(index, policy) }.into());
         };
+        // A symptom either gives the reason for a plan, or makes the policy hold back.
         let reason = match finding.symptom {
             Symptom::Threshold => PlanReason::Threshold,
             Symptom::Absence => PlanReason::Absence,

@@ -13,6 +13,7 @@ pub(super) fn build_plan_verification(
     reason: PlanReason,
     by: UnixMillis,
 ) -> Result<PlanVerification, Box<PolicyDecision>> {
+    // `Present` and `Ended` compare with no bound, so their zero is a placeholder.
     let (op, bound) = match (reason, &policy.condition) {
         // PLAN-23: for a fallback, the only goal is that data arrives again.
         (PlanReason::Fallback, _) => (VerifyOp::Present, Quantity::ZERO),

@@ -159,6 +159,8 @@ impl<'a> SchemaValidator<'a> {
         // Depending on the keyword, `rule` is a list or a single value.
         let list = || rule.as_array().into_iter().flatten();
         let mut names = list().chain([rule]).filter_map(Value::as_str);
+        // A keyword that documents members returns them from its arm. Any other only decides whether the
+        // value is valid.
         let is_satisfied = match keyword {
             "$ref" => {
                 let pointer = rule.as_str().and_then(|pointer| pointer.strip_prefix('#'));

@@ -149,7 +149,7 @@ impl AirflowActuator {
         self.check_version_support().await?;
         match &self.target {
             AirflowTarget::Pool(name) => {
-                let (AirflowPoolResponse { include_deferred, .. }, _) = self.get_pool(name).await?;
+                let (AirflowPoolResponse { include_deferred, .. }, _slots) = self.get_pool(name).await?;
                 if include_deferred {
                     tracing::info!(
                         target: LOG_TARGET,
@@ -244,7 +244,7 @@ impl AirflowActuator {
         let body = if name == DEFAULT_POOL {
             json!({ "slots": slots })
         } else {
-            let (AirflowPoolResponse { include_deferred, .. }, _) = self.get_pool(name).await?;
+            let (AirflowPoolResponse { include_deferred, .. }, _slots) = self.get_pool(name).await?;
             json!({ "pool": name, "slots": slots, "include_deferred": include_deferred })
         };
         let path = format!("/api/v2/pools/{}?update_mask=slots", percent_encode_value(name));
@@ -521,7 +521,7 @@ impl Actuator for AirflowActuator {
     async fn read(&self, plan: &Plan) -> Result<DesiredState, ActuatorError> {
         match (plan.desired, &self.target) {
             (DesiredState::Slots { .. }, AirflowTarget::Pool(name)) => {
-                let (_, slots) = self.get_pool(name).await?;
+                let (_pool, slots) = self.get_pool(name).await?;
                 Ok(DesiredState::Slots { slots })
             }
             (DesiredState::Paused {} | DesiredState::Running {}, AirflowTarget::Dag(id)) => {

@@ -87,7 +87,7 @@ async fn submit_standby_root(
     let mut refusals = RefusalBuffer::new(output);
     replicas.client.submit_standby(envelope, refusals.buffering_callback()).await?;
     refusals.print();
-    let (overview, _) = replicas
+    let (overview, _statuses) = replicas
         .await_conduct_overview(|overview| {
             overview.standby.contains(&standby) || overview.epoch >= standby.epoch
         })

@@ -43,6 +43,7 @@ pub(super) async fn run(
         })
     };
     if !should_apply {
+        // A preview signs nothing, so it does not keep the session.
         let (_, wanted) = prepare_change(parse()?, &arguments, output).await?;
         output.record(&wanted.diff)?;
         if wanted.diff.is_empty() {

@@ -279,6 +279,7 @@ fn open_prometheus(
 /// Converts an error in reading from Prometheus into a failure, with a hint at the flag that is probably
 /// wrong.
 fn prometheus_failure(error: PrometheusError) -> Failure {
+    // Usage and configuration errors get no hint. All others are operation errors with a hint.
     let hint = match &error {
         PrometheusError::Mapping { .. } => return Failure::usage_error(error),
         PrometheusError::Config(_) => return Failure::config_error(error),

@@ -130,6 +130,7 @@ pub fn init_journal(
     salt: Salt,
     state: StateSnapshot,
 ) -> Result<(), StartError> {
+    // No application is running that could replay the recovered history, so that is dropped.
     let (OpenedConsensus { mut core, mut history, .. }, _) = open(config, directory, salt)?;
     let to_start_error = |error| StartError::NotBegun { folder: directory.to_owned(), error };
     // The core never rejects this input. It ignores a snapshot that is not the epoch's initial state.

@@ -181,6 +181,9 @@ impl PeerLinks {
 /// Serves the end-of-epoch proofs of earlier epochs to those epochs' members and to the members of
 /// `committee` (TRANSPORT-8). A replica runs this after it has left the committee. It returns only if it
 /// cannot start.
+///
+/// The proof is sent during the handshake, to a remote side whose hello names an earlier epoch (see
+/// `SharedLinkState::handle_hello_mismatch`). Accepting connections is therefore all that this has to do.
 pub async fn serve_epoch_end_proofs(
     committee: Committee,
     secret: &SecretKey,
@@ -188,6 +191,7 @@ pub async fn serve_epoch_end_proofs(
     past: PastEpochs,
 ) -> LinksError {
     let admitted = committee.iter().map(|(_, key)| *key).chain(past.members.iter().copied());
+    // The inbox is a placeholder: no data frame is ever read, so its receiving end is dropped.
     let (_, inbox_sender) = LinkInbox::new(committee.size());
     let (acceptor, process) = match (tls::build_acceptor(secret, admitted.collect()), ProcessId::random()) {
         (Ok(acceptor), Ok(process)) => (acceptor, process),
@@ -198,6 +202,7 @@ pub async fn serve_epoch_end_proofs(
     let shared = SharedLinkState {
         hello: Hello::for_committee(&committee),
         process,
+        // The clock is a placeholder too. It is read only after a handshake, for pongs and peer statuses.
         now: UnixMillis::default,
         timings: LinkTimings::DEFAULT,
         inbox_sender,

@@ -20,7 +20,8 @@ impl TagLimits {
         }
     }
 
-    /// Returns the name and the size of each limit that applies to a run.
+    /// Returns the name and the size of each limit that applies to a run. Runs that get the same name share
+    /// that limit.
     pub(super) fn of_run(&self, run: &Value) -> Vec<(String, u64)> {
         let mut limits = Vec::new();
         for (index, rule) in self.rules.iter().enumerate() {

@@ -102,6 +102,7 @@ impl OperatorState {
                 Ok(RequestEffects::for_targets(BTreeSet::from([index])))
             }
             OperatorAction::Reject { target, plan } => {
+                // A rejection does not depend on the approvals that the plan already has.
                 let (index, _) = self.check_awaiting_approval(target, *plan, parties.genesis, now)?;
                 if let Some(controls) = self.target_mut(index) {
                     controls.reject_plan();

@@ -217,6 +217,8 @@ impl ReplicatedState {
     fn advance(&self, proposal: &Proposal) -> Option<Proposal> {
         // `facts` is an error if the target was removed.
         let facts = self.target_facts(&proposal.change.target);
+        // An arm that changes only the state yields it. One that may change other fields returns the whole
+        // proposal.
         let state = match (&proposal.state, &facts) {
             (ProposalState::Waiting | ProposalState::Approved, _) => {
                 match facts.and_then(|facts| self.recheck_open(proposal, &facts)) {
@@ -272,6 +274,7 @@ impl ReplicatedState {
             return None;
         }
         let hold = proposal.change.hold?;
+        // The digest identifies the proposal's plan, so its sequence number is not needed.
         let (_, own_plan) = proposal.plan?;
         let plan = self.newest_plan(&proposal.change.target)?;
         let facts = self.target_facts(&proposal.change.target).ok()?;
@@ -343,6 +346,7 @@ impl ReplicatedState {
     /// holding once the plan is applied, and refused once it can no longer be. A late receipt revives a
     /// refused proposal (FOLD-Q6).
     fn follow_plan(&self, proposal: &Proposal, facts: &TargetFacts<'_>) -> Option<ProposalState> {
+        // The digest identifies the proposal's plan, so its sequence number is not needed.
         let (_, digest) = proposal.plan?;
         if let Some(plan) = self.applied_plan_of(proposal, digest, facts) {
             let Some(hold) = proposal.change.hold else { return Some(ProposalState::Applied) };

@@ -96,6 +96,7 @@ fn common_name(mut subject: &[u8]) -> Option<&[u8]> {
         // `split_der_value` returns the contents of the first element and the bytes after it, or `None` at
         // the end.
         let (set, rest) = split_der_value(subject)?;
+        // Only a set's first attribute is examined.
         let (attribute, _) = split_der_value(set)?;
         if let Some(value) = attribute.strip_prefix(&COMMON_NAME) {
             let (name, _) = split_der_value(value)?;

@@ -84,6 +84,7 @@ impl<'a> Field<'a> {
                 return Err(ProtobufError::WrongType(self.number));
             }
         };
+        // The length is a multiple of 8, so there is no remainder.
         let (numbers, _) = packed.as_chunks();
         Ok(one.into_iter().chain(numbers.iter().map(|bytes| u64::from_le_bytes(*bytes))))
     }

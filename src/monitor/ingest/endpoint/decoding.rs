@@ -171,6 +171,7 @@ impl DecoderPool {
             encoded
         };
         let permits = self.large.acquire_worker(tenant).await?;
+        // There is no higher limit to retry with, so the returned body is dropped.
         let (_, decoded) =
             decode_on_blocking_thread(encoded, context, MAX_DECOMPRESSED_BYTES, permits).await?;
         decoded.map_err(DecodeFailure::Refused)

@@ -85,6 +85,7 @@ fn nearest_ended(
     start: UnixMillis,
     first_export: UnixMillis,
 ) -> Option<(UnixMillis, usize)> {
+    // The set is ordered by time first, so `(time, lowest_index)` precedes every other entry of that time.
     let lowest_index = 0;
     let before_start = ended.range(..(start, lowest_index)).next_back();
     let after_start = ended.range((start, lowest_index)..(first_export, lowest_index)).next();

@@ -54,7 +54,7 @@ impl RequestService {
         let mut response = match self.exceeded_size_limit(&request) {
             Some(TerminationReason::BodyTooLarge) if request.method() == axum::http::Method::POST => {
                 // Call the handler with a body that fails immediately, so that it can record the client's
-                // data loss.
+                // data loss. The client gets the size error instead of the handler's response.
                 let unreadable = request.map(|_| failing_body());
                 drop(self.router.call(unreadable).await);
                 self.error_response(TerminationReason::BodyTooLarge)

@@ -143,6 +143,7 @@ pub(super) async fn respond(service: RequestService, request: Request<Incoming>)
         head.headers.insert(header::CONTENT_ENCODING, encoding);
     }
     let request = Request::from_parts(head, Body::new(body));
+    // An unread body matters only for HTTP/1, where it keeps the connection from being reused.
     let (response, _has_unread_body) = service.respond_within_limits(request).await;
     translate(response).await
 }

@@ -41,7 +41,7 @@ impl Drop for CallGuard {
 pub(super) async fn is_requested(transport: &Transport) -> bool {
     match transport {
         Transport::Encrypted(stream) => {
-            let (_, session) = stream.get_ref();
+            let (_socket, session) = stream.get_ref();
             session.alpn_protocol() == Some(b"h2")
         }
         Transport::Plain(stream) => {
