@@ -9,7 +9,7 @@ use std::fmt;
 
 use super::demand::{FIRST_INTERVAL, FinishedJobs, Samples};
 
-/// The least that a period covers: seconds, and either jobs or further seconds.
+/// A period ends after `MIN_SECONDS` if it has `MIN_JOBS` jobs, and otherwise after `MAX_SECONDS`.
 const MIN_SECONDS: f64 = 120.0;
 const MIN_JOBS: f64 = 30.0;
 const MAX_SECONDS: f64 = 900.0;
@@ -172,6 +172,7 @@ impl Audit {
 
     /// Returns whether the series are too doubtful to remove workers.
     pub(super) fn has_doubts(&self, now: f64) -> bool {
+        // A doubt is renewed only by an export of finished jobs, so it must last until the next export.
         self.contradiction().is_some() || self.doubted_at.is_some_and(|at| now - at <= FIRST_INTERVAL)
     }
 
@@ -188,6 +189,8 @@ impl Audit {
 }
 
 impl UncountedJobs {
+    /// Adds `jobs` that the counter should have shown. Any `rise` shows that the counter works, and clears
+    /// the sum.
     fn add(&mut self, rise: f64, jobs: f64, capacity: f64) {
         *self = if rise > 0.0 {
             Self { jobs: 0.0, capacity }
@@ -238,7 +241,8 @@ impl Totals {
     /// jobs waiting. Each variant's `Display` text gives its likely causes.
     fn contradiction(&self, seconds: f64, backlog: f64) -> Option<Contradiction> {
         let most_running = self.running.map_or(0.0, |(_, most)| most);
-        // Assume the most slots that any series supports, so that the checks err on the side of no report.
+        // Assume the most slots that any series supports, so that the checks err on the side of no report. An
+        // empty pool counts as one slot, or any work at all would be too much.
         let slots = self.capacity.max(most_running).max(1.0);
         // One wrong series can fail several checks. Only the first is reported.
         if self.always_exceeds_capacity() {
@@ -255,6 +259,7 @@ impl Totals {
 
     /// Returns whether even the lowest number of running jobs is far more than the workers can run.
     fn always_exceeds_capacity(&self) -> bool {
+        // The extra job is a margin for very small pools, where the factor gives little or none.
         let max_plausible_running = COUNT_TOLERANCE * self.capacity + 1.0;
         self.running.is_some_and(|(fewest, _)| fewest > max_plausible_running)
     }

@@ -58,6 +58,7 @@ impl Checks {
         self.balance.interrupt();
         self.progress.interrupt();
         self.audit.interrupt();
+        // A gap restarts the time until a miss is reported, but does not end a miss that is already reported.
         if !self.keeps_missing {
             self.late_since = None;
         }
@@ -70,8 +71,8 @@ impl Checks {
         work: IndicatorReading,
         completions: IndicatorReading,
     ) -> bool {
-        // The window in which the count resumes is distrusted too, because its increase may cover the whole
-        // gap.
+        // The result is also `true` for the window in which the count resumes, because that increase may
+        // cover the whole gap.
         let was_frozen = self.is_count_frozen();
         if has_risen(completions) {
             self.uncounted_windows = 0;
@@ -185,7 +186,8 @@ impl Checks {
             self.progress.interrupt();
             return;
         }
-        // A work counter rises only when jobs end, so this is no stall, whatever the count is.
+        // A work counter rises only when jobs end. If it rose, the pool is not stalled, even if the count of
+        // completions did not rise.
         let have_uncounted_jobs_finished = !samples.has_running_work && has_work && !has_risen(completions);
         if have_uncounted_jobs_finished {
             return;
@@ -235,7 +237,8 @@ impl Checks {
             // Jobs that are waiting now become late only after the allowed wait.
             exceeds_half_of_running.then_some(now + wait)
         } else {
-            // Jobs start in order. If more wait than arrived within the allowed wait, the oldest is late.
+            // Jobs start in order. If more wait than arrived within the allowed wait, the oldest is late. The
+            // arrivals are a fractional estimate, so the difference must be at least one whole job.
             (waiting >= demand.arrivals_since(now - wait) + 1.0).then_some(now)
         };
         // Keep the earliest time for as long as the goal is missed without a break.

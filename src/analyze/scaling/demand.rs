@@ -71,7 +71,10 @@ struct MeanDuration {
 }
 
 impl MeanDuration {
+    /// Adds `jobs` that finished within `passed` seconds and took `work` seconds in total.
     fn add(&mut self, passed: f64, jobs: f64, work: f64) {
+        // Earlier jobs lose weight with time, but more slowly if few jobs finish. So the mean still covers
+        // about `DURATION_JOBS` jobs in a quiet pool.
         let decay = 1.0 + (passed / DURATION_MEMORY).min(jobs / DURATION_JOBS);
         self.work = self.work / decay + work;
         self.jobs = self.jobs / decay + jobs;
@@ -125,6 +128,7 @@ impl Demand {
 
     /// Returns the number of jobs that have arrived since a time within the allowed wait.
     pub(super) fn arrivals_since(&self, since: f64) -> f64 {
+        // A cohort that spans `since` counts in proportion, as if its jobs had arrived evenly.
         let part = |cohort: &Cohort| ((cohort.until - since) / (cohort.until - cohort.from)).clamp(0.0, 1.0);
         self.cohorts.iter().map(|cohort| cohort.jobs * part(cohort)).sum()
     }
@@ -137,6 +141,7 @@ impl Demand {
     /// first jobs have run.
     pub(super) fn duration(&self) -> f64 {
         let current = self.mean_duration.get().map(|duration| duration / self.cost_share());
+        // At least 1 ms, because callers divide by the duration.
         self.earlier_duration.or(current).unwrap_or(self.unfinished_for).max(0.001)
     }
 
@@ -173,6 +178,7 @@ impl Demand {
         if let Some((_, age)) = &mut self.braked_share {
             *age += self.interval;
         }
+        // After the brake has changed, the new mean is used only once it covers enough jobs.
         if self.mean_duration.jobs >= DURATION_JOBS / 2.0 {
             self.retire_earlier_duration();
         }
@@ -185,6 +191,8 @@ impl Demand {
             && let Some(current) = self.mean_duration.get()
             && self.is_braked
         {
+            // The brake cannot make jobs longer, so the fraction is at most 1. The measurement's age starts
+            // at 0 s.
             self.braked_share = Some(((current / full).clamp(MIN_BRAKED_SHARE, 1.0), 0.0));
         }
     }
@@ -194,8 +202,11 @@ impl Demand {
         self.sampled_at = None;
     }
 
-    /// Returns whether a silent arrival counter may only be between its first exports. The next one would then cover
-    /// more than the time from now.
+    /// Returns whether an arrival counter that has been silent for `silent_for` seconds may only be between
+    /// its first two exports. One and a half export intervals allow for a late export.
+    ///
+    /// Such a silence must not count as a sample of zero arrivals. The next export may cover 60 s, and would
+    /// be divided by the shorter time since that sample.
     pub(super) fn awaits_first_export(&self, silent_for: f64) -> bool {
         self.is_interrupted() && self.measured == 0.0 && silent_for < 1.5 * FIRST_INTERVAL
     }
@@ -275,7 +286,9 @@ impl Demand {
         self.backlog = samples.backlog;
     }
 
-    /// Corrects the first guess of the rate, if its arrivals may cover a `period` with an outage.
+    /// Lowers the first guess of the arrival rate, which assumes that the first count covers
+    /// [`FIRST_INTERVAL`]. After an outage, that count may cover all `period` seconds for which the pool has
+    /// been watched.
     pub(super) fn limit_first_rate(&mut self, samples: Samples, period: f64) {
         if let Some(jobs) = samples.arrivals
             && period > FIRST_INTERVAL
@@ -285,7 +298,8 @@ impl Demand {
         }
     }
 
-    /// Lowers an estimate of the running jobs, which removes the error that lost samples would leave in it.
+    /// Returns the estimate `running` after it has decayed for `passed` seconds. Without the decay, jobs
+    /// whose completions were lost would count as running forever.
     pub(super) fn decay_running(&self, running: f64, passed: f64, wait: f64) -> f64 {
         running / (1.0 + passed / (RUNNING_DECAY_DURATIONS * self.duration().max(wait)))
     }

@@ -93,7 +93,9 @@ impl Forecast<'_> {
         self.demand.slow_rate.min(self.demand.fast_rate) + self.lasting_rise()
     }
 
-    /// Returns the size below which a job's start is at risk.
+    /// Returns the size below which a job's start is at risk. Unlike [`Self::sufficient_size`], it has no
+    /// horizon and no margin for extra arrivals. While jobs wait, it is at least one worker, or they would
+    /// never start.
     pub(super) fn smallest_safe_size(&self) -> f64 {
         let workers =
             self.workers_for(RISK_WAIT, 0.0, self.lasting_rate(), 0.0).max(self.size_with_spare_workers());
@@ -133,7 +135,8 @@ impl Forecast<'_> {
     fn workers_for(&self, wait_fraction: f64, horizon: f64, rate: f64, margin: f64) -> f64 {
         let Setting { now, wait, startup, .. } = self.setting;
         let demand = self.demand;
-        // Estimates from a short history are unreliable, so aim for a shorter wait at first.
+        // Estimates from a short history are unreliable, so aim for a shorter wait at first. The history
+        // counts as at least 1 s, which avoids a division by zero.
         let history_shortness = CAUTIOUS_START * self.reaction_time() / demand.measured.max(1.0);
         let planned_wait =
             wait * wait_fraction / (1.0 + (history_shortness * history_shortness).min(MAX_DOUBT));
@@ -221,6 +224,7 @@ impl Forecast<'_> {
         let long_job_factor = SPARE_FOR_LONG_JOBS * (demand.duration() / wait).min(1.0);
         let spare_for_long_jobs = long_job_factor * (load / self.setting.concurrency).sqrt();
         let proportional_spare = SPARE_FRACTION * load;
+        // A small load gets no more spare workers than it uses itself, so an idle pool can shrink to zero.
         let min_spare = SPARE_WORKERS.min(load);
         let spare = spare_for_long_jobs.max(proportional_spare).max(min_spare);
 
@@ -232,6 +236,7 @@ impl Forecast<'_> {
 
     /// Returns the wait of a job that arrives just before the next decision takes effect.
     pub(super) fn expected_wait(&self) -> f64 {
+        // Without ready workers, any work gives a very long wait instead of a division by zero.
         let ready = self.setting.pool.ready().max(1e-3);
         let time = self.demand.interval + PLAN_DELAY;
         let work =
@@ -245,6 +250,8 @@ impl Forecast<'_> {
 
     pub(super) fn may_release(&self) -> bool {
         let is_enough = self.load(self.demand.fast_rate) <= RELEASE_UTILIZATION * self.setting.pool.ready();
+        // The brake engages above the allowed wait, but is released only at half of it, so that it does not
+        // flap.
         is_enough && self.demand.measured > 0.0 && self.expected_wait() <= self.setting.wait / 2.0
     }
 }

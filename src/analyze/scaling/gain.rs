@@ -174,6 +174,7 @@ impl ScaleUpEvaluator {
     pub(super) fn observe_calm(&mut self, last: Period, pool: &Pool) {
         if self.was_enough && pool.starting.is_empty() && self.bottleneck.is_none() && !self.is_checking() {
             let extend = |calm: Period| {
+                // Old periods fade: they count for at most `memory` seconds, which is longer for long jobs.
                 let memory = MAX_REFERENCE_SECONDS.max(10.0 * calm.duration());
                 last.with_earlier(calm, (memory / calm.seconds).min(1.0))
             };
@@ -211,7 +212,7 @@ impl ScaleUpEvaluator {
     /// suspected one that is still being checked. A probe, when due, raises a known limit to test whether
     /// more workers help again (ANA-L5).
     pub(super) fn update_limit(&mut self, now: f64, wanted: f64, pool: &Pool, startup: f64) -> Option<f64> {
-        self.was_enough = wanted <= pool.size;
+        self.was_enough = wanted <= pool.size; // Later measurements need this, but lack `wanted`.
         match self.check {
             // A second comparison that takes too long no longer limits the pool.
             Check::Pause(suspicion) if now >= suspicion.expires_at => self.check = Check::None,
@@ -242,8 +243,7 @@ impl ScaleUpEvaluator {
         else {
             return;
         };
-        // A limit that the load does not need, or that the pool cannot reach, is no evidence of a current
-        // bottleneck.
+        // A limit that the load does not need, or the pool cannot reach, shows no current bottleneck.
         if wanted <= bottleneck.limit || pool.size < bottleneck.limit {
             self.bottleneck = None;
             return;
@@ -397,8 +397,7 @@ impl ScaleUpEvaluator {
         }
     }
 
-    /// Returns whether `period` probes a known bottleneck, and must grow longer before its gain over
-    /// `reference` stands out from noise.
+    /// Returns whether `period` probes a known bottleneck, and its gain over `reference` may still be noise.
     fn may_probe_gain_be_noise(&self, reference: Period, period: Period) -> bool {
         self.bottleneck.is_some()
             && !self.is_long_probe(reference, period)
@@ -497,7 +496,7 @@ impl ScaleUpEvaluator {
             self.start_over();
             return None;
         }
-        let growth = before.growth(period).max(JUDGED_GROWTH);
+        let growth = before.growth(period).max(JUDGED_GROWTH); // `gain` divides by `growth - 1`.
         if before.gain(period, growth) >= MIN_GAIN {
             self.record_gain(before, period, growth, context)
         } else {
@@ -577,7 +576,9 @@ impl ScaleUpEvaluator {
         Some(self.record_bottleneck(before, period, Some(growth), context))
     }
 
-    /// Returns the measurement to return to, and the size that would reach the throughput of `period` if it scaled linearly.
+    /// Returns the smaller pool's measurement, and the size at which that pool would reach the throughput of
+    /// `period` if it scaled linearly. For example, if 10 workers finished 100 jobs a minute and 40 finish
+    /// 150, the size is 15.
     fn best_size(&self, before: Period, period: Period) -> (Period, f64) {
         // The reference may already have been crowded. A calm size that did better is the better one to return to.
         let before = self
@@ -612,6 +613,7 @@ impl ScaleUpEvaluator {
         // A probe must be compared with a new measurement at the limit, so it leaves the time for one.
         let remeasured_at =
             drained_at + (REMEASURE_MARGIN * period.seconds_to_measure(limit)).min(patience(startup));
+        // Wait one interval for each probe in a row that has failed, but at least one.
         let backoff = probe_interval(startup) * f64::from(failures.clamp(1, MAX_PROBE_BACKOFF));
         // Keep the measurement at the larger size, so that `review_bottleneck` can lift the limit if it costs
         // throughput. A failed probe needs no such check, because it confirms an earlier bottleneck.
@@ -627,9 +629,8 @@ impl ScaleUpEvaluator {
             failures,
             successes: 0,
         });
-        // The next probe needs a reference at the new limit. The limit is the earlier size scaled by the rise
-        // in throughput. If that rise is small, the earlier measurement can serve. Otherwise a new one is
-        // needed.
+        // The next probe needs a reference at the new limit, which is the earlier size scaled by the rise in
+        // throughput. The earlier measurement can serve only if that rise is small.
         let is_comparable = throughput_ratio(before, period) < JUDGED_GROWTH;
         self.reference = is_comparable.then_some(Period { workers: limit, ..before });
         Verdict::DidNotHelp
@@ -673,7 +674,7 @@ impl ScaleUpEvaluator {
         if bottleneck.crowded.is_some_and(had_extra_workers_helped) {
             // The larger pool finished clearly more jobs, so longer jobs had only looked like a bottleneck.
             self.bottleneck = None;
-            self.calm = None;
+            self.calm = None; // It was measured before the jobs became longer.
         } else if deviation >= RISE_SIGNIFICANCE {
             // The throughput rose at the same size, so the bottleneck may have gone.
             bottleneck.probe_at = now;

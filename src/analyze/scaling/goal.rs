@@ -41,7 +41,7 @@ pub(super) struct Decision {
 #[derive(Clone, Debug, Default, PartialEq, BorshSerialize, BorshDeserialize)]
 pub(super) struct GoalController {
     pub(super) demand: Demand,
-    /// The recent sizes that would have been enough, each after its time. The oldest entry is the largest,
+    /// The recent sizes that would have been enough, as `(time, size)`. The oldest entry is the largest,
     /// because a new size removes all entries that are not larger.
     sufficient: VecDeque<(f64, f64)>,
 }
@@ -182,7 +182,8 @@ fn size_to_keep(forecast: Forecast<'_>, min_backlog: f64, max_backlog: Option<f6
     sufficient
 }
 
-/// Returns the size that the lasting arrival rate needs, or zero if the pool is unused.
+/// Returns the size that the lasting arrival rate needs, or zero if the pool is unused. `high` is the
+/// forecast for the largest known backlog.
 fn size_for_lasting_load(high: Forecast<'_>) -> f64 {
     let has_no_jobs = high.backlog == 0.0 && high.demand.running < MIN_RUNNING_JOBS;
     if has_no_jobs && high.load(high.demand.fast_rate) < NEGLIGIBLE_LOAD {

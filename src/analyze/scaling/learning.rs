@@ -51,6 +51,8 @@ impl Growth {
         // The earlier workers' unfinished jobs vary by about this much.
         let noise =
             duration * self.earlier_size.sqrt() + WORK_NOISE_FRACTION * self.earlier_size * (now - first.at);
+        // A small or empty pool has little noise, so also require 15 s of work from each of the first added
+        // workers.
         (first.workers * MIN_SECONDS / 2.0).max(MIN_SIGNAL_TO_NOISE * noise)
     }
 
@@ -128,6 +130,7 @@ impl Learner {
         if self.judge.is_checking() { self.interrupt() } else { self.start_over() }
     }
 
+    /// Discards what was learned about the workers. The last samples stay, as the start of the next period.
     pub(super) fn relearn(&mut self) {
         self.judge.relearn();
         *self = Self { sampled: self.sampled, judge: std::mem::take(&mut self.judge), ..Self::default() };
@@ -187,11 +190,12 @@ impl Learner {
         };
         self.judge.observe_calm(latest, pool);
 
-        // With a short queue, the workers may have run out of jobs between the two samples.
+        // With a short queue, the workers may have run out of jobs between the two samples. For example, if
+        // 80 jobs finished, a queue below 10 is short. An empty queue always is.
         let is_queue_short = backlog.min(earlier_backlog) < (jobs / SHORT_QUEUE_DIVISOR).max(1.0);
         if is_queue_short {
             let verdict = self.judge_unsaturated(latest, context);
-            // The next period still starts with these samples.
+            // `judge_unsaturated` has cleared `sampled`, but the next period still starts with these samples.
             self.sampled = Some((now, backlog, pool.ready()));
             return verdict;
         }
@@ -305,7 +309,8 @@ impl Learner {
         let are_jobs_short = duration <= self.startup(assumed).max(MIN_SECONDS) / 2.0;
         if is_plausible && are_jobs_short {
             let (known, count) = self.startup.unwrap_or((assumed.startup, 0));
-            // The first measurement has half of the weight, and later ones down to a fifth.
+            // The measurements get the weights 1/2, 1/3, 1/4 and then always 1/5. So the first ones quickly
+            // replace the assumption, and later ones can still follow a change.
             let weight = 1.0 / f64::from(count.min(3) + 2);
             self.startup =
                 Some((known + (measured.at_least_zero() - known) * weight, count.saturating_add(1)));

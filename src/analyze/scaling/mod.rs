@@ -182,6 +182,7 @@ impl Scaler {
     /// Forgets what the pool's workers have achieved, but not the load (ANA-L6).
     pub(crate) fn relearn(&mut self) {
         self.state.learner.relearn();
+        // The bottleneck is forgotten, so a recommendation that it limited no longer applies.
         self.state.newest.take_if(|newest| newest.unlimited.is_some());
     }
 
@@ -629,6 +630,7 @@ impl Model {
     /// Returns the start-up time and the concurrency that apply until they are learned.
     fn assumptions(&self) -> (Millis, u32) {
         match *self {
+            // A `lead` of zero gives no start-up time, so the default applies.
             Self::Capacity { startup: Millis::ZERO, .. } => (Goal::DEFAULT_STARTUP, 1),
             Self::Capacity { startup, .. } => (startup, 1),
             Self::Goal(ref goal) | Self::CheckedGoal(ref goal, _) => (goal.startup, goal.concurrency),

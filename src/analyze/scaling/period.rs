@@ -2,7 +2,7 @@
 
 use borsh::{BorshDeserialize, BorshSerialize};
 
-/// The least that one measurement covers: seconds, jobs, and multiples of the job duration.
+/// The fewest seconds and jobs that a reliable measurement covers.
 pub(super) const MIN_SECONDS: f64 = 30.0;
 pub(super) const MIN_JOBS: f64 = 30.0;
 /// The factor by which the number of working workers must have grown before the gain is judged.
@@ -11,6 +11,7 @@ pub(super) const JUDGED_GROWTH: f64 = 1.2;
 pub(super) const MIN_GAIN: f64 = 1.0 / 3.0;
 /// The number of standard deviations below which a difference is noise, even if a bottleneck is known or suspected.
 pub(super) const NOISE: f64 = 2.0;
+/// The fewest job durations that a reliable measurement covers.
 const MIN_DURATIONS: f64 = 3.0;
 
 /// Whether added workers raised the throughput.
@@ -35,6 +36,7 @@ impl Period {
         self.jobs / self.seconds
     }
 
+    /// Returns the mean duration of a job. If none finished, all the work counts towards one job.
     pub(super) fn duration(self) -> f64 {
         self.work / self.jobs.max(1.0)
     }
@@ -50,6 +52,7 @@ impl Period {
     }
 
     /// Returns the time that a reliable measurement takes if this many workers run jobs like this period's.
+    /// For example, 5 workers need 6 job durations to finish the required 30 jobs.
     pub(super) fn seconds_to_measure(self, workers: f64) -> f64 {
         self.duration() * MIN_DURATIONS.max(MIN_JOBS / workers)
     }
@@ -57,17 +60,19 @@ impl Period {
     /// Returns the factor by which more workers were working in `later`. Both estimates must show it, because the
     /// number of running jobs is noisy, and workers may take longer to start than is known.
     pub(super) fn growth(self, later: Self) -> f64 {
+        // An empty pool counts as one worker, which avoids a division by zero.
         (later.busy() / self.busy()).min(later.workers / self.workers.max(1.0))
     }
 
     /// Returns the relative gain in throughput from this period to `later`, as a fraction of the relative
-    /// growth in workers.
+    /// growth in workers. For example, it is 0.5 if twice the workers (`growth` is 2) finish 50% more jobs.
     pub(super) fn gain(self, later: Self, growth: f64) -> f64 {
         (later.throughput() / self.throughput() - 1.0) / (growth - 1.0)
     }
 
     /// Returns the jobs per second that each of the additional busy workers in `later` added.
     pub(super) fn gain_per_worker(self, later: Self) -> f64 {
+        // Both numbers of workers are at least 1, so that a divisor near zero cannot inflate the result.
         let added = self.workers.max(1.0) * (later.busy() / self.busy() - 1.0);
         (later.throughput() - self.throughput()) / added.max(1.0)
     }
@@ -75,6 +80,8 @@ impl Period {
     /// Returns by how many standard deviations the throughput of `later` exceeds `factor` times this one.
     pub(super) fn deviation(self, later: Self, factor: f64) -> f64 {
         let expected = factor * self.throughput() * later.seconds;
+        // Both periods' job counts are noisy. As in a Poisson process, a count of n has a relative variance
+        // of 1/n.
         (later.jobs / expected - 1.0) / (1.0 / expected + 1.0 / self.jobs).sqrt()
     }
 

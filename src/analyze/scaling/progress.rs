@@ -6,7 +6,7 @@ use borsh::{BorshDeserialize, BorshSerialize};
 
 use super::demand::{Demand, Samples};
 
-/// The number of jobs that should have finished before it counts that none has.
+/// A pool is stalled once this many jobs should have finished, and none has.
 const OVERDUE_JOBS: f64 = 5.0;
 /// The period from which the pace of the busy workers is taken, in seconds.
 const RECENT_SECONDS: f64 = 20.0;
@@ -51,7 +51,11 @@ pub(super) struct Progress {
     overdue: f64,
     /// The mean duration when the last job finished.
     expected_duration: Option<f64>,
-    /// The last time at which jobs were overdue, and the number of jobs that are waiting or running since then.
+    /// The last time at which the pool was stalled while jobs waited, and the number of jobs that wait or
+    /// run.
+    ///
+    /// That number starts from the waiting and running jobs at the stall, and then follows the counted
+    /// arrivals and completions. So it keeps growing while exports of completions are lost.
     unfinished: Option<(f64, f64)>,
     /// For how many seconds jobs have been waiting without a break.
     backlog_age: f64,
@@ -105,7 +109,8 @@ impl Progress {
     }
 
     /// Records a sample of the backlog while the counter of finished jobs is silent. Jobs that must have left
-    /// the pool count as finished, so that lost exports do not look like a stall.
+    /// the pool count as finished, so that lost exports do not look like a stall. `slots` is the number of
+    /// jobs that the pool can run at once.
     ///
     /// Silence can mean that no job finishes, or that the counter's exports are lost. For example, 100 jobs
     /// have just arrived at a pool with 10 slots, and only 20 wait. So at least 70 have left the pool.
@@ -113,18 +118,25 @@ impl Progress {
         // In a real stall, all arrivals are still waiting or in one of the `slots`. Any more have departed.
         let max_jobs_in_pool = demand.backlog + slots;
         let last_arrivals_at = demand.cohorts.back().map_or(samples.now, |cohort| cohort.until);
-        // Partial arrivals are completed with a guess, and those from before a stall say nothing about its end.
+        // The recent arrivals prove nothing in two cases. A partial count of them was completed with a guess.
+        // During a stall, they may include jobs that left before the stall began.
         let departed_recently = if samples.is_partial || self.is_stalled() {
             0.0
         } else {
             demand.arrivals_since(last_arrivals_at - ARRIVAL_SECONDS) - max_jobs_in_pool
         };
-        // The limit keeps a long loss from hiding a later stall.
-        let departed_since_stall =
-            self.unfinished.map_or(0.0, |(_, jobs)| (jobs - max_jobs_in_pool).min(slots));
+        // The count in `unfinished` grows for as long as exports are lost. Without a cap, it would come to
+        // exceed any backlog below, and hide a later real stall. With the cap, a stall is detected again once
+        // at least `slots` jobs wait.
+        let departed_since_stall = self
+            .unfinished
+            .map_or(0.0, |(_stalled_at, unfinished_jobs)| (unfinished_jobs - max_jobs_in_pool).min(slots));
         let departed = departed_recently.max(departed_since_stall);
-        // Only more departures than there are waiting jobs count as proof that an export was lost.
+        // The queue counts as moving only if more jobs have left than still wait. So 70 departures suffice if
+        // 20 jobs wait, but not if 200 do.
         let are_exports_lost = self.lacks_export && departed > demand.backlog;
+        // An empty backlog ends the wait. `observe` normally records that, but after a lost export it only
+        // starts a new period.
         if demand.backlog <= 0.0 {
             self.backlog_age = 0.0;
         }
@@ -132,9 +144,12 @@ impl Progress {
         self.observe(samples.now, finished, demand);
     }
 
-    /// Returns the number of waiting or running jobs, if some may be long ones. The usual estimate would forget them.
+    /// Adds a window's arrivals and completions to `unfinished`, and returns the number of jobs that wait or
+    /// run. Returns `None` unless the pool has stalled within the last [`LONGEST_JOB`] seconds.
+    ///
+    /// A stall may be due to long jobs. The usual estimate of the running jobs decays, and would forget them.
     pub(super) fn count_unfinished(&mut self, samples: Samples) -> Option<f64> {
-        self.unfinished.take_if(|(at, _)| samples.now - *at >= LONGEST_JOB);
+        self.unfinished.take_if(|(stalled_at, _)| samples.now - *stalled_at >= LONGEST_JOB);
         let (_, jobs) = self.unfinished.as_mut()?;
         *jobs += samples.arrivals.unwrap_or(0.0) - samples.finished.map_or(0.0, |finished| finished.jobs);
         Some(*jobs)
@@ -145,8 +160,9 @@ impl Progress {
         *self = Self { expected_duration: self.expected_duration, ..Self::default() };
     }
 
-    /// Returns whether the workers seem to have been busy throughout the last period. A few waiting jobs at both of its
-    /// ends do not show that.
+    /// Returns whether the workers seem to have been busy throughout the last period. Jobs must have waited
+    /// for longer than that period, and at least as many must be `waiting` as finished in it. A shorter queue
+    /// may have run empty between two samples.
     pub(super) fn has_lasting_backlog(&self, waiting: f64) -> bool {
         self.backlog_age > self.periods[0].seconds && waiting >= self.periods[0].finished
     }
@@ -171,7 +187,7 @@ impl Progress {
         let finished: f64 = recent.iter().map(|period| period.finished).sum();
         Pace {
             // Work per finished job is the recent duration. Only a fraction of it is taken as the lower
-            // bound.
+            // bound. If no job finished, all the work counts towards one job.
             busy_duration: RECENT_SHARE * work / finished.max(1.0),
             is_stalled: self.is_stalled(),
             backlog_age: self.backlog_age,

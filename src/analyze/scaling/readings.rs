@@ -47,6 +47,8 @@ pub(super) struct ModelTime {
 )]
 impl ModelTime {
     pub(super) fn new(window: Millis) -> Self {
+        // A model second is a tenth of a window, but at most a real second. With 1 s windows, it is 100 ms.
+        // The lower limit avoids a division by zero.
         Self { millis_per_second: window.as_millis().clamp(1, 10_000) as f64 / 10.0 }
     }
 
@@ -118,6 +120,7 @@ pub(super) const fn is_never_seen(reading: IndicatorReading) -> bool {
     matches!(reading, IndicatorReading::NoSamples { since: None, .. })
 }
 
+/// Converts a reading to a float. Jobs and seconds cannot be negative, so such a reading becomes zero.
 pub(super) fn to_float(value: Quantity) -> f64 {
     value.to_f64().clamp(0.0, MAX_READING)
 }

@@ -35,7 +35,8 @@ pub(super) struct Trial {
 }
 
 impl Trial {
-    /// Starts a trial. The pool has until `shrunk_by` to reach its size.
+    /// Starts a trial at half of the pool's size, but with at least one worker to measure. The pool has until
+    /// `shrunk_by` to reach that size.
     pub(super) fn new(before: Period, crowded: Period, shrunk_by: f64, pool: &Pool) -> Self {
         let size = (pool.size / 2.0).ceil().max(1.0);
         let expires_at = shrunk_by + MAX_MEASUREMENTS * crowded.seconds_to_measure(size);
