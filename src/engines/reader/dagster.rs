@@ -161,6 +161,7 @@ impl DagsterReader {
 
 impl<'a> Names<'a> {
     fn of(pipeline: &'a Definition) -> Self {
+        // Split from the right, because the location comes first and can contain slashes.
         let mut parts = pipeline.id.rsplitn(4, '/');
         let [trigger, job, repository, location] = std::array::from_fn(|_| parts.next().unwrap_or_default());
         let is_schedule = matches!(pipeline.due_times, DueTimes::SinceLastRun { .. });
@@ -171,9 +172,10 @@ impl<'a> Names<'a> {
         [self.location, self.repository, self.job, self.trigger].join("/")
     }
 
-    /// Returns a link to its schedule or sensor in the web interface, or else to the list of all of them.
+    /// Returns a link to the pipeline's schedule or sensor in the web interface.
     ///
-    /// It avoids an `@` wherever that would be changed on its way to a person. Dagster does not accept `%40` for it.
+    /// Such a link can contain an `@`, and Dagster does not accept `%40` in its place. If printing or sending
+    /// the link would change the `@`, this returns a link to the list of all schedules and sensors.
     fn link(&self, interface: &str) -> String {
         let [repository, location, trigger] =
             [self.repository, self.location, self.trigger].map(percent_encode_value);

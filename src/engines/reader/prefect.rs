@@ -36,7 +36,8 @@ use crate::{
 use quorate_pipelines::{Pipeline, Run, RunState, Runs};
 use quorate_types::{Millis, UnixMillis};
 
-/// The quota is one request a minute for this many deployments. The smallest account has 400 requests a minute.
+/// The quota is one request a minute for this many deployments, between `MIN_QUOTA` and `MAX_QUOTA`. The
+/// maximum is half of the 400 requests a minute that the smallest account has.
 const DEPLOYMENTS_PER_REQUEST: usize = 5;
 const MIN_QUOTA: usize = 40;
 const MAX_QUOTA: usize = 200;
@@ -261,6 +262,7 @@ impl PrefectReader {
         let listed =
             BTreeMap::from_iter(listed.into_iter().map(|deployment| (deployment.id.clone(), deployment)));
         let needed = BTreeSet::from_iter(listed.values().map(|deployment| &deployment.flow_id));
+        // Drop the cached names of flows that no longer have a deployment.
         self.flows().retain(|id, _| needed.contains(id));
         let unknown = Vec::from_iter(needed.into_iter().filter(|id| !self.flows().contains_key(*id)));
         if !unknown.is_empty() {
@@ -287,6 +289,7 @@ impl PrefectReader {
     ) -> Result<RunsByPipeline, RequestError> {
         let mut open = Vec::from_iter(known.iter().flat_map(|known| known.runs.iter()));
         open.retain(|run| run.state == RunState::Open);
+        // Newest first, because only the first `MAX_FOLLOWED_RUNS` are requested by ID.
         open.sort_by_key(|run| std::cmp::Reverse(run.due));
         let mut runs = json!({
             "operator": "or_",
@@ -391,7 +394,8 @@ fn open_states() -> Value {
     json!({ "type": { "any_": ([&["SCHEDULED"][..], &ACTIVE_STATES].concat()) } })
 }
 
-/// Prefect creates scheduled runs in advance.
+/// Returns the filter for runs that are due by `now`. It is needed because Prefect creates scheduled runs in
+/// advance.
 fn due_by(now: UnixMillis) -> Value {
     json!({ "before_": to_rfc_3339(now) })
 }

@@ -122,6 +122,7 @@ impl Pool {
         // More slots do not help a run that a tag limit or `max_concurrent_runs` holds back.
         let startable = TagLimits::new(queue).count_startable(queue, own_runs("queued"));
         if startable == 0 {
+            // No queued run waits for this pool any longer, so the next backlog records its own size.
             *limiting_size = None;
         } else if is_at_run_limit(queue) {
             // The pool may have reached `max_concurrent_runs` by growing. Its backlog then still counts while
@@ -170,7 +171,8 @@ impl Step {
     }
 }
 
-/// Returns whether `max_concurrent_runs` runs are in progress. It is -1 if there is no limit.
+/// Returns whether `max_concurrent_runs` runs are in progress. Without a limit, that setting is -1, which
+/// `as_u64` turns into `None`.
 fn is_at_run_limit(queue: &Value) -> bool {
     let limit = queue["instance"]["runQueueConfig"]["maxConcurrentRuns"].as_u64();
     limit.is_some_and(|limit| runs(queue, "running").count() as u64 >= limit)

@@ -131,9 +131,11 @@ impl DagsterReader {
         Ok(History { runs: pages.to_runs(&attempts), ..history })
     }
 
-    /// Reads the manual attempts among the newest of a pipeline's job. If the pipeline is failing, it also
-    /// reads the manual successes since the newest success in `runs`. One of them may have repaired it, and
-    /// other runs of the job can push that one off the first page.
+    /// Reads the manual attempts on the first page of the attempts of a pipeline's job.
+    ///
+    /// If the pipeline is failing, also reads the manual successes since the newest automatic success in
+    /// `runs`. Such a success may have repaired the pipeline, and the job's other runs can push it off the
+    /// first page.
     async fn read_manual_attempts(
         &self,
         pipeline: &Definition,
@@ -147,9 +149,9 @@ impl DagsterReader {
         if pipeline.has_failing_trigger() || has_failed_run {
             let last_success = runs.automatic_successes().next_back().map_or_default(|run| run.due);
             filter["statuses"] = json!(["SUCCESS"]);
-            for pages in 1..=MAX_REPAIR_PAGES {
+            for pages_read in 1..=MAX_REPAIR_PAGES {
                 // Only a full page can have a successor.
-                let Some(oldest) = attempts.get(pages * PAGE_SIZE - 1) else { break };
+                let Some(oldest) = attempts.get(pages_read * PAGE_SIZE - 1) else { break };
                 if oldest.created() <= last_success {
                     break;
                 }
@@ -346,7 +348,8 @@ impl TriggeredRuns<'_> {
             Some(_) => Trigger::Event,
         };
         let due = self.tick_times.get(first.root()).copied().unwrap_or(first.created());
-        // A person's retry queues the run again, and an automatic one, which has this tag, does not.
+        // A person's retry queues the run again, and an automatic retry does not. Only automatic retries have
+        // this tag.
         let requested = attempts.iter().rfind(|attempt| attempt.tag("dagster/retry_number").is_none());
         let queued = requested.unwrap_or(first).created();
         Some(Run { id: first.root().to_owned(), trigger, due, queued, state: attempts.last()?.state() })
@@ -414,7 +417,7 @@ impl Attempt {
     fn state(&self) -> RunState {
         match self.ended() {
             Some(ended) if self.status == "SUCCESS" => RunState::Succeeded { ended },
-            // Dagster gives a run that never started its end as its start.
+            // If a run is cancelled before it starts, Dagster sets its start time to its end time.
             Some(_) if self.status == "CANCELED" && self.start_time >= self.end_time => RunState::Missed,
             Some(ended) if self.tag("dagster/will_retry") != Some("true") => RunState::Failed { ended },
             Some(_) | None => RunState::Open,

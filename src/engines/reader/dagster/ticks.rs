@@ -23,7 +23,8 @@ pub(super) const TICK_DAYS: u64 = 22;
 const SEARCHES_PER_QUERY: usize = 50;
 /// The precision with which the start of a failure is found.
 const PRECISION: Millis = Millis::from_secs(10);
-/// The ages at which to look for a tick double this often from a minute, to more than the seven days of skipped ticks.
+/// The number of ages at which to look for a tick: 1 minute, 2 minutes, 4 minutes and so on. The last is 11
+/// days, which is more than the seven days for which Dagster keeps skipped ticks.
 const AGE_DOUBLINGS: u32 = 15;
 const GOOD: &str = "[SUCCESS, SKIPPED]";
 const FAILED: &str = "[FAILURE]";
@@ -154,6 +155,8 @@ impl DagsterReader {
             for (index, period) in periods.iter_mut().enumerate() {
                 let midpoint = first_halves[index].before;
                 match failed_ticks[index] {
+                    // The first half has a failure. The cap halves the period whatever time the server
+                    // returns, so that the loop ends.
                     Some(failed) => period.before = failed.min(midpoint),
                     // The first half has no failure. Overlap by a millisecond, so as not to skip a tick at
                     // the midpoint.

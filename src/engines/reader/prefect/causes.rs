@@ -80,6 +80,8 @@ impl PrefectReader {
         Ok(Some(Cause::Reported { summary, error: error.as_deref().map(bounded_text) }))
     }
 
+    /// Returns the last line of the first error in a run's log. In a Python traceback, that line names the
+    /// exception.
     async fn read_error_line(&self, run: &str) -> Result<Option<String>, RequestError> {
         let logs = json!({ "flow_run_id": { "any_": [run] }, "level": { "ge_": ERROR_LEVEL } });
         let filter = json!({ "logs": logs, "sort": "TIMESTAMP_ASC", "limit": 1 });

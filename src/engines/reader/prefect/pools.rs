@@ -189,5 +189,6 @@ impl PrefectReader {
 /// ended.
 fn is_moving(late: &[&PoolRun], last_end: Option<UnixMillis>, now: UnixMillis) -> bool {
     let oldest_wait = late.iter().filter_map(|run| Some(run.expected_start_time?.0)).min();
+    // `None` is less than any time, so a pool without a recent end is not moving.
     last_end > Some(Backlog::moving_since(oldest_wait, now))
 }

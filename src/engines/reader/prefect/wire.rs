@@ -158,21 +158,23 @@ impl FlowRun {
         }
     }
 
+    /// Translates a flow run. For a run that was queued again, the time of that queueing is an estimate.
     pub(in crate::reader) fn to_run(&self) -> Run {
-        let changed = self.state.as_ref().map_or(self.created, |state| state.timestamp).0;
-        // A run that crashed can lack an end time.
-        let ended = self.end_time.map_or(changed, |time| time.0);
+        let last_state_change = self.state.as_ref().map_or(self.created, |state| state.timestamp).0;
+        // An open run has no end time, and a run that crashed can lack one too.
+        let ended_or_changed = self.end_time.map_or(last_state_change, |time| time.0);
         let state = match self.state.as_ref().map(|state| state.kind.as_str()) {
-            Some("COMPLETED") => RunState::Succeeded { ended },
+            Some("COMPLETED") => RunState::Succeeded { ended: ended_or_changed },
             // It was cancelled before it ever started.
             Some("CANCELLED") if self.run_count == 0 => RunState::Missed,
-            Some("FAILED" | "CRASHED" | "CANCELLED") => RunState::Failed { ended },
+            Some("FAILED" | "CRASHED" | "CANCELLED") => RunState::Failed { ended: ended_or_changed },
             Some(_) | None => RunState::Open,
         };
         let queued = if self.was_queued_again() {
-            // Prefect does not record when that was. The estimate includes the run time of all attempts, so that the
-            // clock of a run that is evicted and rescheduled does not go back to zero.
-            ended.minus(to_duration(self.total_run_time.unwrap_or_default()))
+            // Prefect does not record when a run was queued again, so count back by the run time of all its
+            // attempts. For example, a run is evicted after 20 minutes and rescheduled at 12:30. It counts as
+            // queued at 12:10, so the eviction does not reset the time that it has used.
+            ended_or_changed.minus(to_duration(self.total_run_time.unwrap_or_default()))
         } else {
             self.created.0
         };

@@ -42,6 +42,8 @@ impl SlotHolder {
     /// Returns whether this run certainly held a slot just before `time`.
     fn held_slot_before(&self, time: UnixMillis) -> bool {
         let Some(end) = self.end_time else {
+            // A run without an end is pending or running, and has held its slot at least since it entered
+            // that state.
             return self.state.as_ref().is_some_and(|state| state.timestamp.0 < time);
         };
         // A run holds no slot between its attempts, and Prefect records only the start of the first.
