@@ -98,15 +98,17 @@ where
     }
 }
 
-/// Truncates `chain` to the blocks that fit in one fetch response.
+/// Truncates `chain` to the blocks that fit in one fetch response. The first block is always included, so
+/// that every response lets the requester make progress.
 fn truncate_to_response_limit(mut chain: Vec<Arc<Block>>) -> Vec<Arc<Block>> {
     let mut bytes = 0;
     let mut count = 0;
     for block in chain.iter().take(MAX_FETCHED_BLOCKS) {
-        // The first block is always included.
         if count > 0 && bytes + block.size_bytes() > MAX_FETCHED_BYTES {
             break;
         }
+        // A block without commands has a size of 0, and is charged 1 byte. Neither limit depends on that
+        // charge, because `take` already bounds the number of empty blocks.
         bytes += block.size_bytes().max(1);
         count += 1;
     }

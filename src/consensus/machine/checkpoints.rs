@@ -227,7 +227,8 @@ where
         }
     }
 
-    /// Sends a chunk request to the next peer if one is due.
+    /// Sends a chunk request to the next peer if one is due. First cancels a download that is no longer
+    /// needed.
     pub(super) fn request_chunks(&mut self, now: Millis) {
         let stable =
             self.checkpoints.stable_checkpoint().map_or(Height::ZERO, |stable| stable.get().height());

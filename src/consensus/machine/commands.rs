@@ -40,6 +40,8 @@ where
         }
     }
 
+    /// Queues several of this replica's commands, and broadcasts the new ones. Fails if the quota ran out.
+    /// The commands that fitted stay queued.
     pub(super) fn handle_submissions(&mut self, commands: Vec<Command>) -> Result<(), InputRejection> {
         let BatchAdmission { new, is_full, .. } = self.pending.insert_batch(self.me, commands);
         for command in self.pending.newest_commands(self.me, new) {

@@ -90,7 +90,8 @@ impl TimerAdjustment {
         if self.halves_timer { Millis::new(times.base.as_millis().div_ceil(2)) } else { times.base }
     }
 
-    /// Returns the timeout for `leader`: a quarter of `timer` if it is distrusted, otherwise all of it.
+    /// Returns the timeout for `leader`: a quarter of `timer` if it is distrusted, otherwise all of it. The
+    /// quarter is rounded up, so that it does not become zero.
     pub(crate) fn timeout_for_leader(&self, leader: ReplicaIndex, timer: Millis) -> Millis {
         if self.distrusted.contains(&leader) { Millis::new(timer.as_millis().div_ceil(4)) } else { timer }
     }

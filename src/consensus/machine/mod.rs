@@ -207,6 +207,7 @@ impl<P> Machine<P> {
     }
 
     pub(crate) fn poll_output(&mut self) -> Option<Output> {
+        // The driver is sending the outputs, so later commands start a new batch.
         self.batch_bytes_left = 0;
         self.outputs.pop_front()
     }
@@ -244,7 +245,7 @@ impl<P> Machine<P> {
     }
 
     /// Records that a message which this replica signed in `view` is missing from its journal. This disables
-    /// signing (rule CONS-R2).
+    /// signing (rule CONS-R2). Only the highest such view is kept.
     pub(crate) fn mark_journal_lost(&mut self, view: View) {
         if self.lost_journal_view < Some(view) {
             self.lost_journal_view = Some(view);

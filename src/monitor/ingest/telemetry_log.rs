@@ -38,7 +38,8 @@ const DIRECTORY: &str = "telemetry-log";
 const MAX_QUEUED_RECORDS: usize = 16_384;
 const MAX_QUEUED_BYTES: usize = 64 * 1024 * 1024;
 
-/// The shortest time for which records are kept. It has several exports of a sender with the usual interval of a minute.
+/// The shortest time for which records are kept. It covers several exports of a sender with the usual
+/// interval of a minute.
 const MIN_RETENTION: Millis = Millis::from_secs(5 * 60);
 
 /// A message for the thread that writes the log.

@@ -433,7 +433,9 @@ impl<'a> SeriesCombiner<'a> {
         self.parts.iter().filter(is_new).count()
     }
 
-    /// Returns the longest gap between the newest samples of two senders. Tasks that export once each have no other pace.
+    /// Returns the longest gap between the newest samples of two consecutive senders. For tasks that export
+    /// once each, it replaces the export interval. A gap longer than the `lookback` is an outage, and is
+    /// ignored.
     fn longest_gap_between_senders(&self, lookback: Millis) -> Millis {
         let mut times = self.recent_times.clone();
         times.sort_unstable();
@@ -471,6 +473,8 @@ impl<'a> SeriesCombiner<'a> {
             if contribution != Contribution::None
                 && let Some(values) = &mut values
             {
+                // Values are weighted by the inverse of their period, which can be zero. So it counts as at
+                // least one window.
                 let period = part.period_of_values(counter, longest_interval).max(closing.length);
                 values.add(counter, contribution == Contribution::Certain, period);
             }

@@ -168,7 +168,11 @@ impl Dip {
         (dip.peak.value >= MIN_STORED_TOTAL).then_some(dip)
     }
 
-    /// Returns the total up to which a step may be a correction, and not new events.
+    /// Returns the total up to which the step from `before` to `after` may be a correction, and not new
+    /// events. Returns `None` if the step is too small to undo the dip within `steps` steps.
+    ///
+    /// For example, a total fell from 1,000 to 800, and `steps` is 10. A rise of 20 or more may then be a
+    /// correction, but only up to 1,000.
     fn corrected<'a>(&'a self, before: &Amount, after: &'a Amount) -> Option<&'a Amount> {
         let regained = if after.value < self.peak.value { after } else { &self.peak };
         let step = regained.value.minus(before.value);
@@ -300,6 +304,7 @@ impl Counter {
         add_increase(increases, IncreaseAge::UNKNOWN, amount.value);
     }
 
+    /// Adds the count and the sum of `amount` to the doubtful increase, without a histogram's buckets.
     fn add_doubtful(&mut self, amount: &Amount) {
         self.doubtful = self.doubtful.plus(&Amount::new(amount.value, amount.sum));
     }

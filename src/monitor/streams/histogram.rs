@@ -20,8 +20,9 @@ impl PooledValues {
     /// Without weights, a sender that exports every 60 s would count six times as much as an equally busy one
     /// that exports every 10 s.
     pub(super) fn add(&mut self, counter: &Counter, is_certain: bool, period: Millis) {
+        // A period longer than `COMMON_PERIOD` would round to a weight of 0, which would discard the values.
         let weight = COMMON_PERIOD.as_millis().checked_div(period.as_millis()).unwrap_or(1).max(1);
-        // This reads the count of the earlier doubtful values, so it comes first.
+        // This call must come first, because it needs `doubtful_count` from before this stream is added.
         self.update_doubtful_quantiles(counter, is_certain);
         if is_certain {
             self.add_certain(&counter.newest, weight);

@@ -358,7 +358,8 @@ impl SenderStreams {
         first_value: Quantity,
         old_totals: &[(SenderId, RangeInclusive<Quantity>)],
     ) -> bool {
-        // A sender that was already exporting can continue only its own total.
+        // A sender that was already exporting can continue only its own total. A new sender may be the
+        // successor of any other.
         let may_replace = |old_sender| old_sender == sender || !self.exports.is_periodic(sender);
         old_totals
             .iter()
@@ -524,6 +525,7 @@ impl SenderStreams {
             .filter(|(_, stream)| stream.has_total())
             .map(|(key, _)| (key.sender, key.start))
             .collect();
+        // If one of these counters returns, it must not be taken for a new one and counted from zero.
         for (sender, _) in &totals {
             self.exports.record_evicted_counter(*sender);
         }

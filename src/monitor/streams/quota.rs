@@ -42,7 +42,8 @@ pub(crate) fn surplus(mut streams: Vec<StreamUsage>, index: &SeriesIndex, limit:
         by_source.then(newest_first).then_with(|| tie_breaker(&other.key).cmp(&tie_breaker(&one.key)))
     });
 
-    // Rank each stream by the memory that it and its source's newer streams use.
+    // Rank each stream by the memory that it and its source's newer streams use. An entry has that memory,
+    // the stream's key, and the stream's own buckets.
     let mut ranked: Vec<(usize, StreamKey, usize)> = Vec::with_capacity(streams.len());
     for of_source in streams.chunk_by(|one, next| source(&one.key) == source(&next.key)) {
         let mut used_by_source = 0;
@@ -57,9 +58,9 @@ pub(crate) fn surplus(mut streams: Vec<StreamUsage>, index: &SeriesIndex, limit:
     // Keep streams in that order until the quota is full.
     let mut total_buckets = 0;
     let mut surplus = Vec::new();
-    for (count, (_, key, buckets)) in (1..).zip(ranked) {
+    for (total_streams, (_, key, buckets)) in (1..).zip(ranked) {
         total_buckets += buckets;
-        if !fits(count, total_buckets, limit) {
+        if !fits(total_streams, total_buckets, limit) {
             surplus.push(key);
         }
     }

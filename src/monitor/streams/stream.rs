@@ -32,7 +32,9 @@ pub(super) struct StreamWindow<'a> {
 }
 
 impl StreamWindow<'_> {
-    /// Returns the gap that a stream with this interval may have after one server of a pair has stopped.
+    /// Returns the gap that a stream with this interval may have after one server of a pair has stopped. For
+    /// example, two servers that each scrape every 30 s can give a sample every 15 s. With one left, the gap
+    /// doubles.
     pub(super) fn allow_for_pair(&self, interval: Millis) -> Millis {
         let of_one_server = interval.times(2).min(longest_export_interval(self.closing.lookback));
         if self.is_paired { interval.max(of_one_server) } else { interval }
@@ -89,7 +91,8 @@ impl Gaps {
         self.0.into_iter().filter(|gap| *gap > 0).map(|gap| Millis::new(gap.into()))
     }
 
-    /// Returns whether the only gap so far is as long as one or two lost exports at this interval would make it.
+    /// Returns whether the only gap so far is two or three times `interval`, to within 5%. One or two lost
+    /// exports would leave such a gap.
     fn may_be_lost_exports(self, interval: Millis) -> bool {
         let [only, earlier, ..] = self.0.map(u64::from);
         earlier == 0
@@ -259,11 +262,14 @@ impl Stream {
     pub(super) fn is_unfinished(&self, window: &StreamWindow<'_>) -> bool {
         let StreamValue::Counter(counter) = &self.value else { return false };
         // If processes share an identity, a missing delta may only mean that the counter has stopped rising.
+        // Two servers that take turns to scrape leave uneven gaps, so an early sample is then no sign of a
+        // final export.
         (counter.has_total() || window.key.sender.is_one_process())
             && (self.is_early != Some(true) || window.is_paired)
     }
 
-    /// Returns whether the stream is a counter of whose newest increase only the running total is known.
+    /// Returns whether the stream is a counter whose newest increase is only known to be at most its running
+    /// total.
     pub(super) fn is_undated(&self) -> bool {
         matches!(&self.value, StreamValue::Counter(counter) if counter.is_undated)
     }
@@ -273,7 +279,8 @@ impl Stream {
             && self.newest >= closing.start()
     }
 
-    /// Returns the running total, if a start time tells the stream from that of a restarted sender.
+    /// Returns the running total, if the stream has a start time. Without one, the totals from before and
+    /// after a restart of the sender cannot be distinguished.
     pub(super) fn totals(&self, key: &StreamKey) -> Option<Totals> {
         let StreamValue::Counter(counter) = &self.value else { return None };
         if key.start == UnixNanos::ZERO {
@@ -282,7 +289,8 @@ impl Stream {
         Totals::of_stream(key.start.as_nanos(), counter.total()?)
     }
 
-    /// Returns whether the stream is a counter whose newest sample may directly precede one that still has a value.
+    /// Returns whether the stream is a counter with a sample in the last two lookbacks. Its own value may
+    /// have expired, but a stream that still has a value may be its successor.
     pub(super) fn is_recent_counter(&self, closing: &Closing<'_>) -> bool {
         matches!(self.value, StreamValue::Counter(_))
             && self.newest >= closing.oldest_live().minus(closing.lookback)

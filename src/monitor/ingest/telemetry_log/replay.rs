@@ -16,7 +16,8 @@ use crate::{
 use quorate_monitor::{LossCause, Monitor, SERIES_IDLE_TIMEOUT};
 use quorate_types::{Millis, SourceId, UnixMillis, WindowIndex};
 
-/// A new sequence of records starts at the time in milliseconds multiplied by this, which no earlier one has reached.
+/// A new sequence of records starts at the time in milliseconds multiplied by this. Far fewer records are
+/// logged per millisecond, so no earlier sequence has reached that number, unless the clock was set back.
 const NUMBERS_PER_MILLISECOND: u64 = 10_000;
 /// How much further ahead than any accepted sample the newest record may be.
 const CLOCK_TOLERANCE: Millis = Millis::from_secs(10);
@@ -51,8 +52,8 @@ impl TelemetryLog {
     pub(crate) async fn replay(&self, replay: Replay) -> Option<Replayed> {
         let files = self.flush().await;
         let expected_next = self.next.load(Relaxed);
-        // If the log is unusable, skip to a number that no earlier record has, so that a later replay sees a
-        // gap.
+        // If the log is unusable, the numbers must jump, so that a later replay sees a gap. The clock gives a
+        // number above those of earlier processes. `expected_next + 1` skips one after those of this process.
         let number_from_clock = replay.started_at.as_millis() * NUMBERS_PER_MILLISECOND;
         let number_after_gap = (expected_next + 1).max(number_from_clock);
         let replayed =
@@ -124,6 +125,7 @@ impl Replay {
         let mut rest = bytes.strip_prefix(MAGIC).ok_or(Unreadable::Damaged)?;
         while !rest.is_empty() {
             let (record, body) = Record::read(&mut rest)?;
+            // No monitor has this window length, and computing a window's index would divide by it.
             if record.window == Millis::ZERO {
                 return Err(Unreadable::Damaged);
             }

@@ -23,9 +23,10 @@ use super::{
 use quorate_runtime::durable::free_bytes;
 use quorate_types::{Millis, UnixMillis};
 
-/// The size of the log, which takes a few seconds to replay. As much again must be free on its disk.
+/// The maximum size of the log. A full log takes a few seconds to replay. The same amount must also be free
+/// on its disk.
 pub(super) const MAX_LOG_BYTES: u64 = 256 * 1024 * 1024;
-/// A file ends at this share of the log's size, or after this time.
+/// A new file starts once the current one has 1/32 of the log's maximum size, or is `FILE_PERIOD` old.
 const FILES_IN_FULL_LOG: u64 = 32;
 const FILE_PERIOD: Millis = Millis::from_secs(30);
 /// A log that covers less than the usual export interval is not worth its writes.
@@ -133,13 +134,19 @@ impl Writer {
         Ok(())
     }
 
-    /// Deletes old files, and starts a new one for the record `first`. Fails if the disk has less free space
-    /// than a full log needs.
+    /// Deletes old files, and starts a new one for the record `first`. Deletes the whole log if the new file
+    /// would not sort last.
+    ///
+    /// Fails if the disk has less free space than a full log needs, or if the log fills too fast. The
+    /// caller's error handling then deletes the whole log too.
     fn start_segment(&mut self, first: &Record, retention: Millis) -> io::Result<()> {
         if let Some(mut file) = self.file.take() {
             file.flush()?;
         }
-        // Files sort by the number of their first record, which can fall after a step of the clock.
+        // Files are replayed in the order of their first record's number. A process that cannot continue the
+        // log derives its first number from the clock (see `TelemetryLog::replay`). If the clock was set
+        // back, that number can be lower than those on disk, and the old files would be replayed after the
+        // new one.
         if self.segments.back().is_some_and(|last| last.first >= first.number) {
             self.delete_all();
         }
@@ -163,14 +170,14 @@ impl Writer {
     fn delete_old_segments(&mut self, now: UnixMillis, retention: Millis) -> io::Result<()> {
         let running_for = now.since(*self.running_since.get_or_insert(now));
         while let Some((oldest, next)) = self.segments.front().zip(self.segments.get(1)) {
-            let covered_without_it = now.since(next.began);
+            let covered_without_oldest = now.since(next.began);
             let is_full = self.segments.iter().map(|segment| segment.bytes).sum::<u64>() > self.max_bytes;
-            if is_full && covered_without_it < MIN_USEFUL_PERIOD {
+            if is_full && covered_without_oldest < MIN_USEFUL_PERIOD {
                 let limit = self.max_bytes / BYTES_PER_MIB;
                 return Err(io::Error::other(format!("over {limit} MiB of requests arrive in a minute")));
             }
             // A downtime does not count towards the retention, because it has no records.
-            if !is_full && covered_without_it.min(running_for) < retention {
+            if !is_full && covered_without_oldest.min(running_for) < retention {
                 break;
             }
             fs::remove_file(self.path_of(oldest))?;
@@ -179,6 +186,7 @@ impl Writer {
         Ok(())
     }
 
+    /// Deletes the whole log after an error, and discards new records for [`RETRY_DELAY`].
     fn give_up(&mut self, error: &io::Error) {
         tracing::warn!(
             target: LOG_TARGET, directory = %self.directory.display(), %error,

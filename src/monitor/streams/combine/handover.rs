@@ -94,8 +94,9 @@ fn nearest_ended(
 }
 
 impl Part<'_> {
-    /// Returns about when a new worker started. A process whose export covers much less than the `interval` of the
-    /// others is a task.
+    /// Returns about when this worker started, or `None` if it is not a new worker. `interval` is the
+    /// shortest export interval in its series. A process whose export covers less than half of that is a
+    /// short task, not a worker.
     fn recent_start(&self, interval: Millis, closing: &Closing<'_>) -> Option<UnixMillis> {
         let StreamValue::Counter(counter) = &self.stream.value else { return None };
         let is_worker = counter.period.times(2) >= interval && !self.stream.has_periodic_sender;
@@ -114,6 +115,7 @@ impl Part<'_> {
     fn rate(&self) -> Option<Quantity> {
         let StreamValue::Counter(counter) = &self.stream.value else { return None };
         let pace = counter.pace();
+        // A first export has no elapsed time, so the period that it covers is used.
         pace.increase.divided_by(pace.elapsed.max(counter.period).as_millis())
     }
 }
