@@ -70,6 +70,8 @@ impl EngineLimiter {
         Self {
             name: name.into(),
             permits: Arc::new(Semaphore::new(at_once)),
+            // Half of the permits, but at least one, or a limit of 1 would block low-priority requests
+            // forever.
             low_priority_permits: Arc::new(Semaphore::new((at_once / 2).max(1))),
             window: ConcurrencyWindow::new(at_once),
             retry_curve: RetryCurve::default(),

@@ -523,6 +523,7 @@ fn observed_interval(value: Interval, found: [Option<Explanation>; 3]) -> Interv
 
 /// Converts a float to the nearest quantity.
 fn to_quantity(number: f64) -> Quantity {
+    // A quantity is an `i128` of billionths, so it cannot exceed about 1.7e29.
     Quantity::from_f64(number.clamp(-1e29, 1e29)).unwrap_or(Quantity::ZERO)
 }
 

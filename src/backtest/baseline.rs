@@ -74,6 +74,7 @@ impl BaselineScenario {
     /// time limit is reached.
     pub fn measure(&self, workers: u32, rule: &mut dyn ScalingRule) -> BaselineResult {
         let mut queue = QueuePlant::new(self.settings, self.target.clone(), Arc::clone(&self.jobs), workers);
+        // With a step of zero, the loop would never end.
         let step = self.step.as_millis().max(1);
         let mut now = 0;
         while !queue.is_done() && now + step <= self.at_most.as_millis() {
@@ -143,6 +144,7 @@ impl BaselineScenario {
     #[must_use]
     pub fn measure_clairvoyant_schedule(&self, most: u32) -> Option<BaselineResult> {
         // Only a few evenly spaced initial sizes are tried, always including the largest.
+        // `step_by` panics for a stride of zero.
         let stride = most.div_ceil(INITIAL_POOL_SIZES_TO_TRY).max(1) as usize;
         let initial_sizes = (0..=most).step_by(stride).chain([most]);
         let mut greedy_schedules = Vec::new();
@@ -179,6 +181,7 @@ impl BaselineScenario {
     /// level.
     fn remove_unneeded_workers(&self, mut schedule: Schedule, mut best: BaselineResult) -> BaselineResult {
         let steps = schedule.workers.len();
+        // At least one step, or the halving below would never end.
         let min_period_steps = usize::try_from(MIN_WORKER_REMOVAL_MS / schedule.step_ms).unwrap_or(1).max(1);
         // The first period covers the whole schedule, and each round halves it.
         let mut period_steps = steps.next_power_of_two();
@@ -337,6 +340,7 @@ impl TargetTrackingAutoscaler {
     #[must_use]
     pub fn new(target_percent: u64, current: u32, bounds: (u32, u32)) -> Self {
         let stabilizer = Stabilizer::new(current, bounds);
+        // The rule divides by the target, so it must not be zero.
         Self { target_percent: target_percent.max(1), previous_totals: PoolTotals::default(), stabilizer }
     }
 

@@ -210,6 +210,7 @@ impl Governance {
     #[must_use]
     pub fn pause_cap(&self, template: &str, targets: usize) -> usize {
         match self.pause_caps.get(template) {
+            // Rounding down must not keep a template with few targets from pausing any.
             Some(milli) => (targets * *milli as usize / 1000).max(1),
             None => (targets * DEFAULT_PAUSE_CAP_MILLI / 1000).max(MIN_DEFAULT_PAUSE_CAP),
         }

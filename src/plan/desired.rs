@@ -213,6 +213,7 @@ fn requested_amount(change: ActionKind, amount: u32, observed: Option<Interval>)
         ActionKind::Scale => observed.map_or(present, |asked| {
             let to_slots = |slots: Quantity| slots.to_i64().unwrap_or(i64::MAX);
             let low = to_slots(asked.low);
+            // `clamp` panics if the upper end is below the lower one.
             let high = to_slots(asked.high).max(low);
             present.clamp(low, high)
         }),

@@ -41,7 +41,8 @@ impl CircuitBreakerLimits {
     fn backoff_on(&self, curve: RetryCurve, failures: u32, asked: Option<Millis>, random: u64) -> Millis {
         let grown =
             self.first.as_millis().saturating_mul(curve.factor(failures)).min(self.longest.as_millis());
-        // EDGE-4: jitter takes off up to a fifth, so that clients do not retry together.
+        // EDGE-4: jitter takes off up to a fifth, so that clients do not retry together. The spread is at
+        // least 1 ms, because it is the divisor of `%`.
         let spread = (grown / 5).max(1);
         let jittered = grown - spread + random % spread;
         let requested = asked.unwrap_or(Millis::ZERO).min(self.longest_asked);

@@ -20,6 +20,7 @@ pub(super) struct Backoff {
 impl Backoff {
     /// Records a failure and returns the time of the next attempt.
     pub(super) fn record_failure(&mut self) -> Instant {
+        // The delay starts at zero, so the lower limit is the first delay.
         self.delay = (self.delay * 2).clamp(MIN_POLL_INTERVAL, MAX_BACKOFF);
         *self.until.insert(Instant::now() + self.delay)
     }

@@ -109,6 +109,7 @@ impl BurnRate {
     /// short window, and the one that most exceeds its allowed rate decides.
     pub fn count(&mut self, at: UnixMillis, errors: Quantity, events: Quantity) -> DetectorVerdict {
         let events = events.to_f64().at_least_zero();
+        // Errors are a part of the events, so the error ratio must stay between 0 and 1.
         let errors = errors.to_f64().clamp(0.0, events);
         let first = *self.first_sample_at.get_or_insert(at);
         let history_length = at.since(first);

@@ -102,6 +102,7 @@ impl CleanSamples {
             // three others.
             CleanSeries::HeavyTailed => {
                 let squares: f64 = (0..3).map(|_| self.next_gaussian()).map(|number| number * number).sum();
+                // The lower limit keeps a divisor near zero from giving an extreme value.
                 self.level + noise / (squares / 3.0).sqrt().max(0.01)
             }
             CleanSeries::Skewed => {

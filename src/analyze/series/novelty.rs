@@ -373,6 +373,7 @@ impl MeanNeighborDistance {
     }
 
     fn mean(self) -> f64 {
+        // The weight is below 1 only before the first distance. The mean is then 0.
         self.sum / self.weight.max(1.0)
     }
 }

@@ -53,6 +53,7 @@ impl BenchClient {
 
     /// Submits commands until the configured number are in flight.
     pub(super) async fn top_up_commands(&mut self) -> Result<(), TaskExitedError> {
+        // A command that is larger than a batch is sent alone.
         let commands_per_batch = (BATCH_BYTES / self.load.command_bytes).max(1);
         while self.in_flight.len() < self.load.outstanding {
             let missing = self.load.outstanding - self.in_flight.len();

@@ -89,6 +89,7 @@ impl BatchStore {
     /// that is already stored, or is too small to be worth a reference.
     pub(super) fn insert(&mut self, now: Millis, submitter: ReplicaIndex, commands: &[Command]) {
         let bytes: usize = commands.iter().map(Command::size_bytes).sum();
+        // An empty batch is skipped even if the minimum is zero.
         if bytes < self.min_batch_bytes.max(1) {
             return;
         }

@@ -107,6 +107,7 @@ impl FairnessMonitor {
             }
             watch.update_forwarded(submitter, me, pending, now);
             let BacklogWatch { start_height, start_bytes, .. } = watch;
+            // At least one block, or a primary that has ordered nothing would count as fair.
             let blocks = height.number().saturating_sub(start_height.number()).max(1);
             let ordered_bytes = start_bytes - remaining_bytes;
             let watch = if ordered_bytes >= blocks.saturating_mul(fair_share) {

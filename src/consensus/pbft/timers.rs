@@ -61,6 +61,8 @@ impl ProgressTimers {
     /// Returns the timeout of `view`, which grows with each view since the last commit. Views start at 1.
     fn view_timeout(&self, view: View) -> Millis {
         let times = ViewTimeouts { base: self.base_timeout(), ..self.times };
+        // Before the first commit, `last_commit` is view 0. Counting from view 1 gives the first view the
+        // base timeout.
         let grown =
             times.timeout_after_failures(view.number().saturating_sub(self.last_commit.number().max(1)));
         // CONS-O4: a distrusted primary gets less time.
@@ -163,6 +165,7 @@ impl ProgressTimers {
 }
 
 fn progress_check_interval(duration: Millis) -> Millis {
+    // At least 1 ms, so that the next check is always in the future.
     Millis::new((duration.as_millis() / CHECKS_PER_VIEW_TIMEOUT).max(1))
 }
 

@@ -264,6 +264,7 @@ pub(super) fn to_timetable(schedule: &str, zone: Option<&str>, anchor: UnixMilli
         return Timetable::cron(&simplify_day_wildcards(expression), zone, RepeatedHour::RunsTwice);
     };
     let duration: jiff::SignedDuration = interval.trim().parse().ok()?;
+    // At least 1 s, because the duration can be shorter or negative, and the anchor is divided by it.
     let seconds = duration.as_secs().max(1).cast_unsigned();
     let interval_millis = seconds.checked_mul(1_000)?;
     // Move the anchor back by whole intervals to 1970, so that earlier runs fit the timetable too.

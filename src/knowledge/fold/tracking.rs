@@ -149,7 +149,8 @@ impl TargetTrackingState {
         self.restraints.backoff_until = None;
     }
 
-    /// Counts an unapplied plan and starts an exponential backoff (FOLD-S8).
+    /// Counts an unapplied plan and starts an exponential backoff (FOLD-S8). The exponent is capped, so that
+    /// the shift cannot overflow.
     pub(super) fn back_off(&mut self, now: UnixMillis, genesis: &Genesis) {
         let restraints = &mut self.restraints;
         restraints.unapplied = restraints.unapplied.saturating_add(1);

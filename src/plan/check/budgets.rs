@@ -97,7 +97,8 @@ fn cooldown_has_passed(
     true
 }
 
-/// Returns the policy's cooldown, doubled for each consecutive plan that made things worse, up to one hour (I15).
+/// Returns the policy's cooldown, doubled for each consecutive plan that made things worse (I15). It doubles
+/// at most four times, and never exceeds one hour.
 fn cooldown_with_backoff(policy: &Policy, action: &PolicyAction, state: &TargetState) -> Millis {
     let mut cooldown = action.cooldown;
     for _ in 0..failures_in_a_row(policy, state).min(4) {

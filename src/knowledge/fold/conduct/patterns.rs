@@ -120,7 +120,7 @@ impl<'a> RecentObservers<'a> {
         // still does, the replica sends selectively. Otherwise it is down.
         //
         // Here f receivers are enough, not f + 1. If the replica is faulty, at most f - 1 others are, so one
-        // of those receivers is honest.
+        // of those receivers is honest. With f = 0, there must still be one receiver.
         let silence_pattern = if receivers >= self.size.max_faults().max(1) {
             ConductPattern::Selective
         } else {
