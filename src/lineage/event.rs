@@ -34,6 +34,8 @@ pub struct LineageEvent {
 
 /// The reason why an event's run is excluded from hazard detection. The variants `None` and `ClockOff` are
 /// encoded like `false` and `true`, because replicas save a boolean here under rules 2.
+///
+/// The order of the variants is their rank: reasons are combined with `max`, so the later variant wins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
 pub(crate) enum ExclusionReason {
     None,

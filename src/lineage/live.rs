@@ -396,13 +396,17 @@ impl Tracker {
                 return; // Under rules 2, this may be a duplicate, which must not reopen an evicted run.
             }
             // The inbox has removed duplicates, so this is a new run that may have overlapped the evicted ones.
+            // Those races can no longer be found, so `Late` excludes the run. It is final here, because only
+            // the inbox accepts late events (LIVE-6). `max` keeps a higher-ranked reason, such as `Rejected`.
             event.exclusion = event.exclusion.max(ExclusionReason::Late);
         }
         // A heartbeat only confirms that an open run is still running.
         let is_heartbeat =
             phase == RunPhase::Running && known_run.is_some_and(|run| run.end_time_and_outcome().is_none());
         let may_reveal_overlap = self.runs.add(event);
-        // From rules 3 on, every other event but a heartbeat also counts as an update of its run.
+        // From rules 3 on, every event but a heartbeat counts as an update, even if it reveals no overlap.
+        // LIVE-7 needs this to mark data sets as unknown when, for example, an excluded run reports its end.
+        // These rules remember the races already counted, so an update does not make them new again.
         if may_reveal_overlap || (self.uses_rules_3() && !is_heartbeat) {
             window.updated_runs.insert(key);
         }

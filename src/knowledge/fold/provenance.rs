@@ -33,9 +33,13 @@ pub(super) struct LoggedChange {
     /// It is zero if earlier rules did not keep it.
     pub(super) seq: CycleNumber,
     pub(super) author: PlanAuthor,
+    /// The state that the plan sets, whether or not it has been applied.
     pub(super) made: DesiredState,
+    /// The state that a rollback of the plan restores.
     pub(super) back: DesiredState,
     pub(super) rolls_back_when_stale: bool,
+    /// Whether a receipt has reported the plan as `Applied` or `Noop`, and none has since reported it as
+    /// `Reverted`. A plan without a receipt may be in force although this is false.
     pub(super) is_applied: bool,
 }
 

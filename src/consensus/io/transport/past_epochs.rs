@@ -99,8 +99,13 @@ pub async fn peer_has_seen_key(
     Ok(response.previous_process.is_some_and(|process| !process.is_probe()))
 }
 
+/// A peer's reply to a probe. Each caller uses one of the two fields.
 struct ProbeResponse {
+    /// The last process that connected to the peer with this replica's key (TRANSPORT-3). It shows that the
+    /// replica has run before, so [`peer_has_seen_key`] uses it to help detect a lost journal. It is `None`
+    /// if the peer has seen no such process since it started, or is in another epoch.
     previous_process: Option<ProcessId>,
+    /// The proof that the probed epoch has ended, if the peer is in a later one. It is not yet verified.
     ending: Option<Bytes>,
 }
 
@@ -115,8 +120,9 @@ async fn probe_with_timeout(
     result.map_err(|error| ProbeError { address: address.to_owned(), error })
 }
 
-/// Exchanges hello frames with a peer without opening a link (TRANSPORT-9). If the peer is in a later epoch,
-/// also reads its proof that the epoch in `hello` has ended.
+/// Exchanges hello frames with a peer without opening a link (TRANSPORT-9). The peer's hello names the last
+/// process that connected with the key `secret`, if any. If the peer is in a later epoch, also reads its
+/// proof that the epoch in `hello` has ended.
 async fn probe(
     hello: Hello,
     secret: &SecretKey,

@@ -182,9 +182,11 @@ impl TargetRecord {
         }
     }
 
-    /// Updates the target's observed state, backoff and plan times from its newest receipt. Call it before
-    /// the rest of the record is updated (FOLD-S2, FOLD-S6, FOLD-S8, FOLD-S11). Returns the manual change
-    /// that the receipt reveals, if any.
+    /// Updates the target's observed state, backoff and plan times from its newest receipt (FOLD-S2, FOLD-S6,
+    /// FOLD-S8, FOLD-S11). Returns the manual change that the receipt reveals, if any.
+    ///
+    /// Call it before `log_receipt`, which overwrites values that it needs: the previous state, `reported`
+    /// and `pending` to detect a manual change, and the plan's `applied` flag to detect a late application.
     pub(in crate::fold) fn track_receipt(
         &mut self,
         receipt: &Receipt,
@@ -192,10 +194,13 @@ impl TargetRecord {
         genesis: &Genesis,
     ) -> Option<ManualChange> {
         let is_in_force = matches!(receipt.outcome, ReceiptOutcome::Applied {} | ReceiptOutcome::Noop {});
-        // FOLD-S2: if the agent changed nothing, the receipt's state counts as an observation.
+        // FOLD-S2: if the agent changed nothing, the receipt's state counts as an observation. `Noop` is
+        // excluded because its state is the one that the plan asked for, which is not a manual change.
         let is_observation = !is_in_force && receipt.before == receipt.after && receipt.after.is_persistent();
         let manual_change =
             if is_observation { self.record_observed_state(receipt.after, when, genesis) } else { None };
+        // Every receipt sets the state. For an observation, `record_observed_state` has already compared it
+        // with the previous state and stored it, so this call changes nothing.
         self.set_state(receipt.after, when);
         if let Some(provenance) = &mut self.provenance {
             provenance.record_receipt(receipt);

@@ -246,15 +246,20 @@ impl ReplicatedState {
         if !state.is_persistent() {
             return None;
         }
+        // Only rules 4 record a provenance, so this returns `None` under rules 1 to 3.
         let changes = self.targets.provenance(index)?.changes();
+        // An applied plan is in force only while the target still has the state that the plan set.
         let applied = changes.iter().rfind(|change| change.is_applied && change.made == state);
         if let Some(obstacle) = applied.and_then(|applied| self.obstacle_to_undoing(index, applied)) {
             return Some(obstacle);
         }
-        // If the newest plan may not be applied, an agent may still hold an earlier one and roll it back.
+        // Even if that plan may be undone, the agent may have applied a later one that has no receipt yet.
+        // If the newest plan may not be applied, the agent keeps the plan that it has and may roll it back.
         if self.apply_obstacle(index).is_some() { self.stale_rollback_obstacle(index) } else { None }
     }
 
+    /// Returns the sequence number of the plan behind `change`, and why that plan may not be rolled back
+    /// (FOLD-U2). Returns `None` if it may. Does not check whether the plan was applied.
     fn obstacle_to_undoing(
         &self,
         index: usize,

@@ -69,6 +69,8 @@ impl TargetTable {
         Ok(())
     }
 
+    /// Returns the record of which plans may be in force on the target at this index, and who paused it.
+    /// Returns `None` under rules 1 to 3, which keep no such record, or if the index is out of range.
     pub(in crate::fold) fn provenance(&self, index: usize) -> Option<&Provenance> {
         self.records.get(index)?.provenance.as_ref()
     }
