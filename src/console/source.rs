@@ -166,8 +166,8 @@ impl Link {
 }
 
 impl View {
-    /// Fetches the statuses, heads and proposals. The configuration and the proposals are fetched only if f +
-    /// 1 replicas respond. The configuration of the `previous` view is kept unless it has changed.
+    /// Fetches the statuses, heads and proposals. The configuration and the proposals are fetched only if
+    /// f + 1 replicas respond. The configuration of the `previous` view is kept unless it has changed.
     async fn fetch(link: Arc<Link>, previous: Option<&Self>) -> Self {
         let fetched_ms = wall_clock();
         let fetched_at = Instant::now();

@@ -169,8 +169,8 @@ impl Balance {
     }
 
     /// Returns the readings of arrivals, work and completions for a period that has just ended, and resets
-    /// the accumulated work once it is reported. Dividing by `speed` converts that work from the model's seconds
-    /// to real ones.
+    /// the accumulated work once it is reported. Dividing by `speed` converts that work from the model's
+    /// seconds to real ones.
     fn fresh_readings(
         &mut self,
         ended: JobCounts,

@@ -95,9 +95,9 @@ pub(super) struct Demand {
     pub(super) interval: f64,
     /// The total time over which arrivals were measured.
     pub(super) measured: f64,
-    /// The arrivals per second, averaged over about five allowed waits. It shows the lasting load.
+    /// The arrivals per second, averaged over five allowed waits plus one job duration: the lasting load.
     pub(super) slow_rate: f64,
-    /// The arrivals per second, averaged over about 0.6 allowed waits. It follows a burst quickly.
+    /// The arrivals per second, averaged over 0.6 allowed waits plus one job duration, to follow a burst.
     pub(super) fast_rate: f64,
     /// The variance of the number of arrivals in one second.
     pub(super) variance: f64,

@@ -212,7 +212,7 @@ impl ScaleUpEvaluator {
     /// suspected one that is still being checked. A probe, when due, raises a known limit to test whether
     /// more workers help again (ANA-L5).
     pub(super) fn update_limit(&mut self, now: f64, wanted: f64, pool: &Pool, startup: f64) -> Option<f64> {
-        self.was_enough = wanted <= pool.size; // Later measurements need this, but lack `wanted`.
+        self.was_enough = wanted <= pool.size; // Stored for judging the next measurements.
         match self.check {
             // A second comparison that takes too long no longer limits the pool.
             Check::Pause(suspicion) if now >= suspicion.expires_at => self.check = Check::None,
@@ -613,7 +613,7 @@ impl ScaleUpEvaluator {
         // A probe must be compared with a new measurement at the limit, so it leaves the time for one.
         let remeasured_at =
             drained_at + (REMEASURE_MARGIN * period.seconds_to_measure(limit)).min(patience(startup));
-        // Wait one interval for each probe in a row that has failed, but at least one.
+        // Wait one interval for each probe in a row that has failed, from 1 to `MAX_PROBE_BACKOFF`.
         let backoff = probe_interval(startup) * f64::from(failures.clamp(1, MAX_PROBE_BACKOFF));
         // Keep the measurement at the larger size, so that `review_bottleneck` can lift the limit if it costs
         // throughput. A failed probe needs no such check, because it confirms an earlier bottleneck.

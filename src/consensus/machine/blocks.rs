@@ -107,8 +107,8 @@ fn truncate_to_response_limit(mut chain: Vec<Arc<Block>>) -> Vec<Arc<Block>> {
         if count > 0 && bytes + block.size_bytes() > MAX_FETCHED_BYTES {
             break;
         }
-        // A block without commands has a size of 0, and is charged 1 byte. Neither limit depends on that
-        // charge, because `take` already bounds the number of empty blocks.
+        // A block without commands has a size of 0, and is charged 1 byte. It is `take` that bounds the
+        // number of such blocks.
         bytes += block.size_bytes().max(1);
         count += 1;
     }

@@ -94,8 +94,9 @@ impl BodyFormat {
 
     /// Decodes a body that is at most `most` bytes after decompression.
     ///
-    /// # Errors Returns [`DecodeError`] if the entire body is rejected, which includes a body that is one
-    /// invalid lineage event. Individually rejected points are counted in the batch.
+    /// # Errors
+    /// Returns [`DecodeError`] if the entire body is rejected, which includes a body that is one invalid
+    /// lineage event. Individually rejected points are counted in the batch.
     pub fn decode(
         self,
         body: &[u8],

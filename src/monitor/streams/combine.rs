@@ -410,8 +410,8 @@ impl<'a> SeriesCombiner<'a> {
     /// Each new stream either replaces one that has been silent since it started, or is short-lived itself. So
     /// one such candidate may have ended per new stream, and the worst case takes the largest ones.
     ///
-    /// For example, three workers have 5, 3 and 2 running jobs, and then a fourth one starts. Until the three
-    /// export again, it may have replaced any one of them. The result is `[5]`.
+    /// For example, three workers have 5, 3 and 2 running jobs, and then a fourth one starts with 1. Until
+    /// the three export again, it may have replaced any one of them. The result is `[5]`.
     fn largest_replaced_amounts(&self, amount: impl Fn(&Part<'_>) -> Quantity) -> Vec<Quantity> {
         let latest_start = self.parts.iter().map(|part| part.stream.first).max();
         let is_candidate = |part: &&Part<'_>| {

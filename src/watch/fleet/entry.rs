@@ -332,9 +332,10 @@ impl Entry {
 
     /// Returns a sort key for reading histories, in which the lowest comes first.
     ///
-    /// Pipelines that page or may page come first, because a read must confirm a page. A pipeline also moves
-    /// up if its newest listing suggests a worse status than its verdict has. `Status` sorts the worst first,
-    /// so `<` means "worse than". Within one status, the pipeline that was read longest ago comes first.
+    /// A pipeline ranks by its verdict, or by the status that its newest listing suggests if that is worse.
+    /// Those that may start to page come first, because a read must confirm a page. One that already pages
+    /// ranks with the warnings. `Status` sorts the worst first, so `<` means "worse than". Within one rank,
+    /// the pipeline that was read longest ago comes first.
     pub(super) fn rank_for_reading(&self, outages: &[Interval], now: UnixMillis) -> (Status, UnixMillis) {
         let unconfirmed_status = judge(&self.records_with_listing(now), &self.settings, outages, now).status;
         let urgency = if unconfirmed_status < self.status() {

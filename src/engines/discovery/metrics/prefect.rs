@@ -247,7 +247,7 @@ async fn find_selected_deployments(api: &EngineClient, selected: &[Value]) -> Re
 /// A pause stops only the schedules, so it excuses the runs that they created. It also excuses any other run
 /// that was both created and due before the pause. A run that a person requests afterwards is still expected
 /// to start, and so is a retry that becomes due afterwards. Prefect does not store the time of a pause, so
-/// the deployment's `updated` time stands in for it.
+/// the deployment's `updated` time is used instead.
 fn is_covered_by_pause(run: &Value, due: &Value, deployments: &[Value]) -> bool {
     let requested = parse_time(&run["created"]).max(parse_time(due));
     let is_automatic = run["auto_scheduled"] == true && run["state_name"] != "AwaitingRetry";
