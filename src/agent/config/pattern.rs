@@ -5,7 +5,6 @@
 
 use std::{collections::BTreeMap, fmt, str::FromStr};
 
-use quorate_documents::pattern::resolve_target_name;
 use quorate_types::TargetId;
 
 /// The maximum number of wildcards in a pattern. It is limited because matching tries every length for each
@@ -101,18 +100,9 @@ impl TargetPattern {
         // after that value has replaced the placeholder in the pattern.
         let mut values = self
             .captures(target)
-            .or_else(|| match_segments(&self.substitute(&usable_labels), target.as_str()))
-            .or_else(|| self.names_sanitized_target(target, &usable_labels).then(NameCaptures::new))?;
+            .or_else(|| match_segments(&self.substitute(&usable_labels), target.as_str()))?;
         values.extend(usable_labels);
         Some(values)
-    }
-
-    /// Returns whether the pattern with these labels is the name of an object, such as `airflow/pool/team/db pool`,
-    /// whose sanitized ID is `target`.
-    fn names_sanitized_target(&self, target: &TargetId, labels: &NameCaptures) -> bool {
-        let to_text = |segment| if let PatternSegment::Text(text) = segment { Some(text) } else { None };
-        let name: Option<String> = self.substitute(labels).into_iter().map(to_text).collect();
-        name.is_some_and(|name| resolve_target_name(&name) == target.as_str())
     }
 
     /// Returns the pattern's segments, with each placeholder that has a label replaced by the label's value.
@@ -220,17 +210,6 @@ mod tests {
                 .captures_with_labels(&target, &labels)
                 .map(|parts| fill_placeholders("{target.pool}", &target, &parts));
             assert_eq!(filled.as_deref(), expected, "{name} with {label}");
-        }
-    }
-
-    #[test]
-    fn a_label_with_a_slash_matches_the_sanitized_id_of_its_own_object() {
-        let pattern: TargetPattern = "airflow/pool/{pool}".parse().expect("a valid pattern");
-        let target = TargetId::new("airflow/pool/team/db_pool-5df77327").expect("a valid ID");
-        for (label, is_match) in [("team/db pool", true), ("team/db+pool", false)] {
-            let labels = [("pool".to_owned(), label.to_owned())].into();
-            let captures = pattern.captures_with_labels(&target, &labels);
-            assert_eq!(captures, is_match.then_some(labels), "{label}");
         }
     }
 
