@@ -159,20 +159,17 @@ pub(crate) fn find_next_due(
     next_run: UnixMillis,
     now: UnixMillis,
 ) -> UnixMillis {
-    // Airflow does not move the time for a paused or broken DAG.
-    if dag.is_paused || dag.load_error.is_some() {
+    if dag.is_paused {
         return next_run;
     }
     // Without catch-up, Airflow moves the time forward while it creates no run, and forgets those that it missed.
     // So a time that it reported at an earlier poll still counts, unless it has had its run.
     let missed = records.next_due.filter(|due| *due <= now && is_owed(records, last_due, *due));
-    if next_run > now {
-        // The schedule's text cannot show a skipped time here, because the DAG's start date may have moved.
-        return missed
-            .filter(|due| {
-                !may_be_skipped_on_purpose(dag, records, KnownDueTimes { last_run: last_due, next_run }, *due)
-            })
-            .unwrap_or(next_run);
+    // The schedule's text cannot show a skipped time in two cases. Airflow does not move the time of a broken DAG,
+    // and a future time may come from a start date that has moved.
+    if dag.load_error.is_some() || next_run > now {
+        let missed = missed.filter(|due| !may_be_skipped_on_purpose(dag, records, *due));
+        return missed.map_or(next_run, |due| due.min(next_run));
     }
     // The schedule also reveals a skipped time that no poll has seen. The earliest one counts.
     let skipped = first_due_without_run(dag, records, last_due, next_run);
@@ -189,28 +186,13 @@ fn is_owed(records: &Pipeline, last_due: Option<UnixMillis>, due: UnixMillis) ->
 
 /// Returns whether a healthy Airflow could have moved on from `due` to a future time, although no scheduled run has
 /// that due time.
-fn may_be_skipped_on_purpose(
-    dag: &Definition,
-    records: &Pipeline,
-    known: KnownDueTimes,
-    due: UnixMillis,
-) -> bool {
-    let schedule = dag.schedule.as_deref().unwrap_or_default();
-    // Only the first time after the last scheduled run can be excused, or one manual run would hide all later ones.
-    let may_have_taken_date = |run: &Run, last_due: UnixMillis| {
-        (last_due..=due).contains(&run.ready_since())
-            && first_due_after(schedule, known, last_due).is_none_or(|first| due <= first)
-    };
-    let may_replace_run = |run: &Run| {
-        if run.is_automatic() {
-            // In Airflow 2, a run is due at the end of its interval, which a timetable can put before the reported time.
-            run.ready_since() >= due
-        } else {
-            // The scheduler skips a logical date that a manual run or a backfill has taken.
-            known.last_run.is_some_and(|last_due| may_have_taken_date(run, last_due))
-        }
-    };
-    dag.rescheduled_at.is_some_and(|changed| changed >= due) || records.runs.iter().any(may_replace_run)
+///
+/// A manual run is no excuse, although Airflow skips a logical date that one has taken. Its records do not show which
+/// date that was, and a date that wrongly counts as missed only warns until the next scheduled run.
+fn may_be_skipped_on_purpose(dag: &Definition, records: &Pipeline, due: UnixMillis) -> bool {
+    // In Airflow 2, a run is due at the end of its interval, which a timetable can put before the reported time.
+    let has_run = records.runs.iter().any(|run| run.is_automatic() && run.ready_since() >= due);
+    has_run || dag.rescheduled_at.is_some_and(|changed| changed >= due)
 }
 
 /// Computes from the schedule the first due time that has no run and counts against the DAG. This is normally
@@ -238,7 +220,7 @@ fn first_due_without_run(
 mod tests {
     use serde_json::json;
 
-    use super::{Definition, DueTimes, Pipeline, Run, UnixMillis, to_definition};
+    use super::{Definition, DueTimes, LoadError, Pipeline, Run, UnixMillis, to_definition};
     use quorate_pipelines::{Interval, Pause, RunState, Trigger};
 
     const fn at(minute: u64) -> UnixMillis {
@@ -281,7 +263,7 @@ mod tests {
             ("it had its run", &[(Trigger::Schedule, 60, 60)], None, 70, 120),
             ("its run's interval ended earlier", &[(Trigger::Schedule, 30, 60)], None, 70, 120),
             ("a person has tried the late DAG", &[earlier_run, (Trigger::Manual, 65, 65)], None, 70, 60),
-            ("a manual run took the date", &[earlier_run, (Trigger::Manual, 50, 50)], None, 70, 120),
+            ("a person tried it earlier", &[earlier_run, (Trigger::Manual, 50, 50)], None, 70, 60),
         ];
         for (case, runs, rescheduled_at, now, expected) in rows {
             assert_eq!(next_due(with_runs(runs), rescheduled_at, 120, now), Some(at(expected)), "{case}");
@@ -300,13 +282,12 @@ mod tests {
     }
 
     #[test]
-    fn a_manual_run_excuses_only_the_first_time_after_the_last_scheduled_run() {
-        let mut records = with_runs(&[(Trigger::Schedule, 0, 0), (Trigger::Manual, 50, 50)]);
-        records.next_due = Some(at(120));
-        let schedule = Some("0 * * * *".to_owned());
-        let dag = Definition { due_times: DueTimes::Moving(at(180)), schedule, ..Definition::default() };
+    fn an_import_error_does_not_erase_a_missed_time() {
+        let mut records = Pipeline { next_due: Some(at(60)), ..with_runs(&[(Trigger::Schedule, 0, 0)]) };
+        let load_error = Some(LoadError { file: "etl.py".to_owned(), error: "SyntaxError".to_owned() });
+        let dag = Definition { due_times: DueTimes::Moving(at(180)), load_error, ..Definition::default() };
         dag.describe(&mut records, None, at(130));
-        assert_eq!(records.next_due, Some(at(120)));
+        assert_eq!(records.next_due, Some(at(60)));
     }
 
     #[test]
