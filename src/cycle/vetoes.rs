@@ -53,7 +53,8 @@ pub enum Veto {
     /// The end of a hold would resume a target that a calendar wants paused.
     ScheduledPause { policy: String },
     /// An exception or a freeze, which `rule` describes, matches the target's name in its engine but not its ID.
-    OwnName { rule: String },
+    /// `needs_person` is whether it may keep an earlier plan's change in place for good.
+    OwnName { rule: String, needs_person: bool },
 }
 
 impl fmt::Display for Veto {
@@ -94,7 +95,7 @@ impl fmt::Display for Veto {
                 f.write_str("the pause is from before a restore, so a person may have renewed it since")
             }
             Self::ScheduledPause { policy } => write!(f, "{policy} keeps the target paused at this time"),
-            Self::OwnName { rule } => write!(f, "{rule} matches the target's name in its engine"),
+            Self::OwnName { rule, .. } => write!(f, "{rule} matches the target's name in its engine"),
         }
     }
 }

@@ -64,6 +64,7 @@ pub(crate) fn obstacle(veto: &Veto) -> Box<Obstacle> {
         }
         Veto::OwnName { .. } => {
             new(Link::Target, Blocked, "veto_own_name", "an exception or a freeze covers the target")
+                .next("check the target's state in the engine, and add its full name to that list")
         }
     }
 }

@@ -8,7 +8,7 @@ use super::{
     Veto,
     calendars::resumed_in_period,
     limits::SharedLimits,
-    own_names::{excepted_or_frozen, veto_for_instance},
+    own_names::{excepted_or_frozen, find_template_exception},
 };
 use crate::{Cycle, scaling::acting_target};
 use quorate_documents::{
@@ -320,7 +320,7 @@ fn wants_scheduled_pause(policy: &Policy, genesis: &Genesis, now: UnixMillis) ->
     let calendar = genesis.governance.calendars.get(&schedule.calendar);
     let is_due = calendar.and_then(|calendar| calendar.contains(now)) == Some(schedule.is_during);
     let is_in_shadow_mode = acting_target(policy, genesis).is_none();
-    let is_excepted = veto_for_instance(genesis, policy).is_some();
+    let is_excepted = find_template_exception(genesis, policy).is_some();
     is_due && !is_in_shadow_mode && !is_excepted && calendar_hold(genesis, policy, now).is_none()
 }
 

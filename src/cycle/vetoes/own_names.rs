@@ -9,7 +9,6 @@ use super::{Veto, conditions::Change};
 use quorate_documents::{
     genesis::Genesis,
     pattern::{ObjectKind, base_of, object_target_id},
-    plan::DesiredState,
     policy::{Policy, Target, TargetKind, split_instance_name},
 };
 use quorate_knowledge::fold::ReplicatedState;
@@ -34,24 +33,24 @@ pub fn own_name(target: &Target) -> Option<String> {
 pub(super) fn excepted_or_frozen(state: &ReplicatedState, change: Change<'_>, index: usize) -> Option<Veto> {
     let genesis = state.genesis();
     let target = genesis.targets.get(index)?;
-    // An exception never ends, so it must not block the resume of a pause from before this veto applied.
-    let is_resume = change.to == (DesiredState::Running {});
-    if !is_resume && let Some(veto) = veto_for_exception(genesis, change.source, target) {
-        return Some(veto);
+    if let Some(rule) = find_exception(genesis, change.source, target) {
+        // An exception never ends, so no policy will undo what an earlier plan did to the target.
+        let needs_person = state.newest_plan(change.target).is_some();
+        return Some(Veto::OwnName { rule, needs_person });
     }
     veto_for_freeze(genesis, target, state.now()?)
 }
 
-/// Returns the veto for a change to a target that the author's template or the target's pattern excepts.
-fn veto_for_exception(genesis: &Genesis, author: PlanSource<'_>, target: &Target) -> Option<Veto> {
+/// Describes the exception that covers the target, in the author's template or in the target's pattern.
+fn find_exception(genesis: &Genesis, author: PlanSource<'_>, target: &Target) -> Option<String> {
     if let PlanSource::Policy(policy) = author
-        && let Some(veto) = veto_for_instance(genesis, policy)
+        && let Some(rule) = find_template_exception(genesis, policy)
     {
-        return Some(veto);
+        return Some(rule);
     }
     let pattern = genesis.pattern(target.pattern()?)?;
     let is_excepted = Spellings::of(target)?.match_any(&pattern.names.except);
-    is_excepted.then(|| Veto::OwnName { rule: format!("an exception of pattern {}", pattern.name()) })
+    is_excepted.then(|| format!("an exception of pattern {}", pattern.name()))
 }
 
 /// Returns the veto for a change to a target that a calendar freezes at `now`.
@@ -64,16 +63,16 @@ fn veto_for_freeze(genesis: &Genesis, target: &Target, now: UnixMillis) -> Optio
     let mut calendars = genesis.governance.calendars.iter();
     let (name, _) = calendars
         .find(|(_, calendar)| calendar.contains(now) != Some(false) && names.match_any(&calendar.freezes))?;
-    Some(Veto::OwnName { rule: format!("the freeze of calendar {name}") })
+    Some(Veto::OwnName { rule: format!("the freeze of calendar {name}"), needs_person: false })
 }
 
-/// Returns the veto for a template's instance whose target the template excepts.
-pub(super) fn veto_for_instance(genesis: &Genesis, policy: &Policy) -> Option<Veto> {
+/// Describes the exception by which a template leaves out the target of its instance `policy`.
+pub(super) fn find_template_exception(genesis: &Genesis, policy: &Policy) -> Option<String> {
     // The instance may act on a shared target instead of its own.
     let (template, target) = split_instance_name(&policy.name)?;
     let names = Spellings::of(genesis.target(&TargetId::new(target).ok()?)?)?;
     let for_each = genesis.template_for_policy(policy)?.policy.for_each.as_ref()?;
-    names.match_any(&for_each.except).then(|| Veto::OwnName { rule: format!("an exception of {template}") })
+    names.match_any(&for_each.except).then(|| format!("an exception of {template}"))
 }
 
 /// The forms of an object's name that a signed glob may be meant for.

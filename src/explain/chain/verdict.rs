@@ -288,7 +288,7 @@ impl ChainWalk<'_> {
             Veto::PagedPause { paused_by } if self.is_acting(paused_by) => Verdict::Held,
             // The cap itself pages, once for all of a template's targets.
             Veto::PauseCap { .. } if self.pause_cap().is_some() => Verdict::Held,
-            Veto::ScheduledPause { .. } | Veto::OwnName { .. } => Verdict::Held,
+            Veto::ScheduledPause { .. } | Veto::OwnName { needs_person: false, .. } => Verdict::Held,
             // Operators set the pace of approvals, and releasing idle capacity is never urgent.
             Veto::TooManyChanging { .. }
                 if action.controls.approvals.needed > 0 || self.releases_idle_capacity(action) =>
@@ -298,6 +298,7 @@ impl ChainWalk<'_> {
             Veto::TooManyChanging { .. }
             | Veto::ResumedByPerson { .. }
             | Veto::ResumedInPeriod { .. }
+            | Veto::OwnName { needs_person: true, .. }
             | Veto::ResumedAtCap { .. }
             | Veto::MissingCompletions
             | Veto::PauseCap { .. }

@@ -104,22 +104,32 @@ fn exceptions_and_freezes_match_a_name_that_its_target_id_has_changed() {
 }
 
 #[test]
-fn an_exception_by_the_own_name_does_not_keep_a_target_paused() {
-    let resume = TEMPLATE.replace("pause = true", "resume = true, undo_manual_pause = true");
-    let resume = resume.replace("until = 2", "until = 2, for = '5m'");
-    let file = format!("{PATTERN}except = ['airflow/dag/*_critical']{resume}");
-    let mut replica = ScenarioReplica::new("policy.toml", &file, START_TIME);
+fn an_exception_by_the_own_name_pages_if_it_keeps_an_earlier_pause_in_place() {
+    let calendar = "
+        [[calendar]]
+        name = 'quiet'
+        time_zone = 'UTC'
+        weekly = [{ days = ['fri'], from = '08:00', to = '08:02' }]
+
+        [[policy]]
+        name = 'pause'
+        for_each = { target = 'airflow/dag/*' }
+        when = { during = 'quiet' }
+        then = { pause = true, risk = 'low', mode = 'act', cooldown = '10s' }
+
+        [[policy]]
+        name = 'resume'
+        for_each = { target = 'airflow/dag/*', except = ['airflow/dag/*_critical'] }
+        when = { outside = 'quiet' }
+        then = { resume = true, risk = 'low', mode = 'act', cooldown = '10s' }";
+    let mut replica = ScenarioReplica::new("policy.toml", &format!("{PATTERN}{calendar}"), START_TIME);
     let dag = "données_critical";
-    for window in ScenarioWindow::all_windows([12, 0, 0]) {
-        if window.window == 6 {
-            report_state(&mut replica, window, dag, PAUSED);
-        }
-        run_window(&mut replica, window, &[dag]);
-        if window.window == 12 {
-            assert_eq!(state_of(&replica, dag), Some(PAUSED));
-        }
+    let mut pages = Vec::new();
+    for window in ScenarioWindow::all_windows([15, 0, 0]) {
+        pages = run_window(&mut replica, window, &[dag]);
     }
-    assert_eq!(state_of(&replica, dag), Some(RUNNING));
+    assert_eq!(state_of(&replica, dag), Some(PAUSED));
+    assert_eq!(pages, [ProblemKind::Unanswered]);
 }
 
 #[test]
