@@ -340,6 +340,10 @@ impl Outlier {
 /// Returns the values that sorting would put at the ascending `ranks`, and reorders `values`. Selecting a few
 /// ranks takes linear time, and a full sort would dominate the detector's cost.
 fn values_at_ranks<const N: usize>(values: &mut [f32], ranks: [usize; N]) -> [f32; N] {
+    // The distances of a constant series are already sorted, and one pass shows that.
+    if values.is_sorted_by(|one, next| one.total_cmp(next).is_le()) {
+        return ranks.map(|rank| values[rank]);
+    }
     // No value before this index is larger than one from it on, so the next selection can skip them.
     let mut start = 0;
     ranks.map(|rank| {
@@ -386,7 +390,9 @@ mod tests {
 
             let selected = values_at_ranks(&mut values, ranks);
 
-            prop_assert_eq!(selected.map(f32::to_bits), ranks.map(|rank| sorted[rank].to_bits()));
+            let expected = ranks.map(|rank| sorted[rank].to_bits());
+            prop_assert_eq!(selected.map(f32::to_bits), expected);
+            prop_assert_eq!(values_at_ranks(&mut sorted, ranks).map(f32::to_bits), expected);
         }
     }
 }
