@@ -109,7 +109,7 @@ impl<'a> ChainWalk<'a> {
     /// harmless. `Blind` means that the loss may hide a symptom, and it pages if the policy `would_act` on
     /// that symptom.
     fn verdict_on_loss(&self, lost: &LostInput<'_>) -> Option<Verdict> {
-        let would_act = || self.would_respond();
+        let would_act = || self.would_respond() || self.has_fallen_back();
         let verdict = match lost.loss {
             // Nothing shows that this series should be arriving.
             Loss::NeverRead | Loss::StoppedBeforeStart(_) => Verdict::NoData,

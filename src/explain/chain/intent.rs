@@ -4,7 +4,7 @@
 
 use super::ChainWalk;
 use quorate_documents::{
-    plan::DesiredState,
+    plan::{DesiredState, PlanReason},
     policy::{
         ActionKind, Condition, PolicyAction, SuccessCriterion, TargetKind, ThresholdSide, split_instance_name,
     },
@@ -45,8 +45,20 @@ impl ChainWalk<'_> {
             && self.deliberate_hold(action).is_none()
     }
 
+    /// Returns whether the target has the state of this policy's fallback, and nobody has taken it over. Only
+    /// the data, or a person, can show whether that state is still needed.
+    pub(super) fn has_fallen_back(&self) -> bool {
+        let state = self.cycle.state();
+        let Some(action) = &self.policy.action else { return false };
+        let Some(plan) = state.newest_plan(&action.target).map(|plan| plan.document()) else { return false };
+        plan.reason == PlanReason::Fallback
+            && self.target_state() == Some(plan.desired)
+            && state.policy_of_plan(plan).is_some_and(|author| author.name == self.policy.name)
+            && self.deliberate_hold(action).is_none()
+    }
+
     /// Returns whether a person has scaled the pool to zero, which no plan could have done. It then exports nothing.
-    fn is_switched_off(&self, action: &PolicyAction) -> bool {
+    pub(super) fn is_switched_off(&self, action: &PolicyAction) -> bool {
         let kind = self.cycle.state().genesis().target(&action.target).map(|target| &target.kind);
         matches!(kind, Some(TargetKind::Pool { min: 1.., .. } | TargetKind::Pool { max: 0, .. }))
             && self.target_state().and_then(DesiredState::numeric_value) == Some(0)

@@ -14,6 +14,7 @@ use quorate_documents::{
     reading::IndicatorReading,
 };
 use quorate_paging::Ending;
+use quorate_types::UnixMillis;
 
 /// One policy in the newest confirmed window.
 pub(crate) struct PolicyReview<'a> {
@@ -93,9 +94,11 @@ impl<'a> PolicyReview<'a> {
         self.walk.cycle.state().is_taken_over(target).then_some(Ending::Paused)
     }
 
-    /// Returns whether a stop, a freeze or the like keeps the policy from acting.
-    pub(crate) fn is_held(&self) -> bool {
-        self.walk.policy.action.as_ref().is_some_and(|action| self.walk.deliberate_hold(action).is_some())
+    /// Returns whether the policy acts, and no person has stopped, paused or switched off its target.
+    pub(crate) fn is_in_charge(&self) -> bool {
+        self.walk.policy.action.as_ref().is_some_and(|action| !self.walk.is_switched_off(action))
+            && self.release().is_none()
+            && !matches!(self.pause(), Pause::ByPerson { .. })
     }
 
     /// Returns whether a value only repeats an earlier sample.
@@ -132,14 +135,30 @@ impl<'a> PolicyReview<'a> {
         }
     }
 
+    /// Returns whether the policy pauses its target for a fault, and not by a calendar.
+    pub(crate) fn pauses_for_fault(&self) -> bool {
+        let policy = self.walk.policy;
+        policy.action.as_ref().is_some_and(|action| action.change == ActionKind::Pause)
+            && policy.calendar_condition().is_none()
+    }
+
     /// Returns whether the sender has ended a series that the policy reads. `had_ended` is the previous answer.
     pub(crate) fn has_ended(&self, had_ended: bool) -> bool {
         let is_still_ended = had_ended && self.walk.has_input_without_value();
         is_still_ended || self.walk.has_ended_input()
     }
 
-    /// Returns the fault of a policy that pages for its symptom or its pause.
-    pub(crate) fn symptom_fault(&self) -> Fault {
+    /// Returns whether an input without a value may have had samples after `time`, which were lost.
+    pub(crate) fn may_have_lost_samples_after(&self, time: UnixMillis) -> bool {
+        self.walk.inputs().any(|(_, reading)| match reading {
+            IndicatorReading::Unknown => true,
+            IndicatorReading::NoSamples { since, .. } => since > Some(time),
+            IndicatorReading::Fresh(_) | IndicatorReading::Held { .. } => false,
+        })
+    }
+
+    /// Returns a fault of this kind that describes the policy's symptom or its pause.
+    pub(crate) fn symptom_fault(&self, kind: ProblemKind) -> Fault {
         let walk = &self.walk;
         let symptom = walk.symptom().map(|finding| walk.describe_finding(finding));
         let cause = match (walk.has_paused_its_target(), symptom) {
@@ -147,8 +166,8 @@ impl<'a> PolicyReview<'a> {
             (true, None) => "paused until you resume it in the engine".to_owned(),
             (false, symptom) => symptom.unwrap_or_else(|| describe_condition(walk.policy)),
         };
-        Fault::new(ProblemKind::Symptom, self.subject(), escape_line(&cause))
-            .about_a_pause(walk.has_paused_its_target())
+        Fault::new(kind, self.subject(), escape_line(&cause))
+            .about_a_pause(kind == ProblemKind::Symptom && walk.has_paused_its_target())
             .since(walk.cycle.symptom_start(walk.index))
             .worded(walk.word_symptom(self.judgement.as_ref()))
     }

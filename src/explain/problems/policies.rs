@@ -120,7 +120,7 @@ impl Review<'_> {
         }
         if is_shown || pause == Pause::ByPolicy {
             let page_now = Input::Bad { age: self.age(readings), page_after: Some(Millis::ZERO) };
-            return Observation::of(page_now, policy.symptom_fault());
+            return Observation::of(page_now, policy.symptom_fault(ProblemKind::Symptom));
         }
         self.without_symptom(policy, readings).into()
     }
@@ -171,14 +171,28 @@ impl Review<'_> {
             Some(Verdict::Blind { would_act: true }) if before != Health::Healthy && self.is_warm() => {
                 Input::Unknown { page_after }.into()
             }
-            // The symptom lasts, but there is no verdict, because nothing is left to change. For example, the
-            // target is already paused.
-            None if matches!(policy.evidence, Evidence::Found { .. }) => self.recovered(policy).into(),
+            // The symptom lasts, but there is no verdict, because nothing is left to change.
+            None if matches!(policy.evidence, Evidence::Found { .. }) => {
+                self.judge_applied_change(policy, before)
+            }
             // The verdict shows nothing about a response, so the readings decide whether the page ends.
             Some(Verdict::Pending | Verdict::Unchanged | Verdict::Blind { .. } | Verdict::NoData) | None => {
                 self.without_symptom(policy, readings).into()
             }
         }
+    }
+
+    /// Returns the observation for the "unanswered" page of a policy whose symptom lasts, and whose target is
+    /// in the requested state. That starts no page, and a pause ends an open one only if a person made it.
+    fn judge_applied_change(self, policy: &PolicyReview<'_>, before: Health) -> Observation {
+        if !before.is_paging() || !policy.pauses_for_fault() {
+            return self.recovered(policy).into();
+        }
+        if let Pause::ByPerson { .. } = policy.pause() {
+            return Observation::gone(Ending::Paused);
+        }
+        let fault = policy.symptom_fault(ProblemKind::Unanswered);
+        Observation::of(Input::Bad { age: Millis::ZERO, page_after: None }, fault)
     }
 
     /// Returns how long a symptom must stay unanswered before it pages. `was_blind` is whether the policy
@@ -220,9 +234,9 @@ impl Review<'_> {
         };
         let kind =
             if judgement.verdict == Verdict::NoData { ProblemKind::NoData } else { ProblemKind::PolicyBlind };
-        // A policy under a temporary hold, such as a freeze, will act again and so needs its data. One in
-        // shadow mode or with a stopped target does not, and only then is `release()` `Some`.
-        let still_needs_data = || policy.would_respond() || (policy.is_held() && policy.release().is_none());
+        // A policy that acts needs its data until people put it in shadow mode, stop its target, or switch that
+        // target off. A freeze is temporary, and quorate's own change shows nothing about the data.
+        let still_needs_data = || policy.would_respond() || policy.is_in_charge();
         let input = if judgement.verdict == (Verdict::Blind { would_act: true }) {
             // A new process starts no page, because it may only lack the samples of its first minutes.
             // `judgement.hold` is an expression's `for` time, before which the policy could not have fired.
@@ -235,8 +249,7 @@ impl Review<'_> {
             // This loss calls for no page, so it is only listed.
             Input::Gone
         };
-        // The reason to report if this input ends an open page. Without shadow mode or a stop, the policy has
-        // nothing left to do, as when its target is paused.
+        // The reason to report if this input ends an open page.
         let ending = policy.release().unwrap_or(Ending::Paused);
         Observation::of(input, policy.fault(kind)).shown_after(usual_gap).ending_as(ending)
     }

@@ -11,6 +11,8 @@ use quorate_types::Millis;
 const HIGH: &str = "Engine: \"backlog\" is too high";
 const RECOVERED: &str = "Engine (backlog): recovered";
 const POOL: &str = "[[target]]\nid = 'pool'\npool = { initial = 3, min = 1, max = 5, max_step = 2 }\ncooldown = '1m'\nplans_per_hour = 9\n";
+const DAG: &str =
+    "[[target]]\nid = 'dag'\nswitch.initially = 'running'\ncooldown = '1m'\nplans_per_hour = 9\n";
 const ROUTE: &str = "[[target]]\nid = 'route'\nchoice = { values = ['main', 'spare'], initial = 'main' }\ncooldown = '1m'\nplans_per_hour = 9\n";
 
 fn policy(when: &str, rest: &str) -> String {
@@ -26,7 +28,7 @@ fn paging() -> Phone {
 fn acting(when: &str, then: &str, more: &str) -> Phone {
     Phone::new(&policy(
         when,
-        &format!("{more}\nthen = {{ {then}, risk = 'low', mode = 'act' }}\n{POOL}{ROUTE}"),
+        &format!("{more}\nthen = {{ {then}, risk = 'low', mode = 'act' }}\n{POOL}{ROUTE}{DAG}"),
     ))
 }
 
@@ -46,7 +48,7 @@ pub(super) fn ended(mut metric: Metric) -> Metric {
 }
 
 fn end_marker(at: ScenarioWindow) -> Vec<Metric> {
-    vec![ended(ExportTimes::new(at).gauge("backlog", &[], 0))]
+    [missing(at), vec![ended(ExportTimes::new(at).gauge("backlog", &[], 0))]].concat()
 }
 
 #[test]
@@ -194,6 +196,30 @@ fn a_series_that_its_sender_has_ended_is_gone_also_after_a_restart() {
     };
     phone.run(20, value(0)).run(90, missing);
     assert!(phone.pages()[2].1.contains("is not being checked"), "{:?}", phone.pages());
+}
+
+#[test]
+fn a_fallback_neither_prevents_nor_ends_the_page_for_missing_data() {
+    for after in ["2m", "15m"] {
+        let then = format!("target = 'dag', pause = true, fallback = {{ pause = true, after = '{after}' }}");
+        let mut phone = acting("above = 20, until = 5", &then, "");
+        phone.run(30, value(0)).run(150, missing);
+        let [(90..110, title)] = phone.pages()[..] else { panic!("{after}: {:?}", phone.pages()) };
+        assert!(title.contains("is not being checked"), "{title}");
+    }
+}
+
+#[test]
+fn a_pause_that_is_applied_late_ends_no_page_while_the_symptom_lasts() {
+    let mut phone = acting("above = 20, until = 5", "target = 'dag', pause = true", "");
+    phone.replica.refusal = Some(Refusal::TargetFailed);
+    assert_eq!(phone.run(70, value(80)).pages().len(), 1, "{:?}", phone.pages());
+    phone.replica.refusal = None;
+    phone.run(200, value(80));
+    let is_recovery = |(_, title): &(u32, &str)| title.ends_with("recovered");
+    assert!(!phone.pages().iter().any(is_recovery), "{:?}", phone.pages());
+    assert!(phone.problems.iter().any(|problem| problem.cause.contains("paused until you resume it")));
+    assert!(phone.run(30, value(0)).pages().iter().any(is_recovery), "{:?}", phone.pages());
 }
 
 #[test]
