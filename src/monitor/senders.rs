@@ -22,6 +22,9 @@ pub const SCRAPE_METRIC: &str = "up";
 /// Prometheus' default scrape timeout, by which a value can be newer than its timestamp.
 pub(crate) const SCRAPE_TIMEOUT: Millis = Millis::from_secs(10);
 
+/// How long after a new target's first failed scrape the target that it replaces may be removed.
+const MAX_DEPLOY_TIME: Millis = Millis::from_secs(10 * 60);
+
 /// The label that names a scraped sender. A series that has it therefore has no other sender.
 pub const INSTANCE_LABEL: &str = "instance";
 
@@ -165,8 +168,8 @@ struct FailingTarget {
     failed_at: UnixMillis,
     /// The hash of the target's labels.
     labels: SenderId,
-    /// The time of its newest successful scrape, unless that is unknown or there was none.
-    succeeded_at: Option<UnixMillis>,
+    /// When it was added, if its scrapes have failed ever since.
+    added_at: Option<UnixMillis>,
 }
 
 /// The time of each failing target's newest scrape. It covers all sources, because a target's series can name another job.
@@ -185,9 +188,7 @@ pub(crate) struct Exports {
     failing: BTreeMap<SenderId, FailingTarget>,
     /// The targets that were removed in the newest closed window.
     removed: BTreeSet<SenderId>,
-    /// The newest successful scrape of any target that was failing at some time in that window.
-    newest_outage_start: Option<UnixMillis>,
-    /// The senders whose series come from another one's failing scrapes, as with `honor_labels`, each with that one.
+    /// The senders whose series depend on another one's failing scrapes, each with that one.
     scraped_through: BTreeMap<SenderId, SenderId>,
     /// The export that was recorded last, which the next point usually belongs to.
     last: (SenderId, UnixNanos),
@@ -202,7 +203,6 @@ impl Exports {
             open_failures: BTreeMap::new(),
             failing: BTreeMap::new(),
             removed: BTreeSet::new(),
-            newest_outage_start: None,
             scraped_through: BTreeMap::new(),
             last: (SenderId::UNKNOWN, UnixNanos::ZERO),
             limit,
@@ -270,7 +270,13 @@ impl Exports {
 
     /// Removes and returns the exports of a window, and updates which senders' scrapes are failing. Failures
     /// from before `since` are forgotten. Pass the result to [`Self::finish`] once the window is closed.
-    pub(crate) fn start_closing(&mut self, window: WindowIndex, since: UnixMillis) -> WindowExports {
+    /// `knows_all_targets` is whether a target that is seen for the first time must have just been added.
+    pub(crate) fn start_closing(
+        &mut self,
+        window: WindowIndex,
+        since: UnixMillis,
+        knows_all_targets: bool,
+    ) -> WindowExports {
         let exports = self.open.remove(&window).unwrap_or_default();
         self.removed.clear();
         let failures = self.open_failures.remove(&window).unwrap_or_default();
@@ -279,12 +285,13 @@ impl Exports {
                 self.failing.remove(&sender);
                 self.removed.insert(sender);
             } else if self.failing.len() < self.limit || self.failing.contains_key(&sender) {
-                let succeeded_at = self.last_successful_scrape(sender, labels, &exports);
-                self.failing.insert(sender, FailingTarget { failed_at: at, labels, succeeded_at });
+                let added_at = match self.failing.get(&sender) {
+                    Some(target) => target.added_at,
+                    None => (knows_all_targets && !self.closed.contains_key(&sender)).then_some(at),
+                };
+                self.failing.insert(sender, FailingTarget { failed_at: at, labels, added_at });
             }
         }
-        // This comes before recovered targets are removed, so that an outage within the window counts too.
-        self.newest_outage_start = self.failing.values().filter_map(|target| target.succeeded_at).max();
         // Targets with different labels can share an `instance`, and one's success says nothing about the other.
         self.failing.retain(|sender, FailingTarget { failed_at: at, labels, .. }| {
             let has_recovered = |export: &Export| export.at > *at && export.labels == Some(*labels);
@@ -298,10 +305,17 @@ impl Exports {
         self.removed.contains(&sender)
     }
 
-    /// Returns whether a target that was scraped after `time` was failing in the newest closed window. A target that is
-    /// always down never counts.
-    pub(crate) fn has_outage_since(&self, time: UnixMillis) -> bool {
-        self.newest_outage_start.is_some_and(|start| start > time)
+    /// Returns whether the sender has exported at `time` or later. `closing` are the exports of the window being closed.
+    pub(crate) fn has_exported_since(
+        &self,
+        sender: SenderId,
+        time: UnixMillis,
+        closing: &WindowExports,
+    ) -> bool {
+        let earlier = self.closed.get(&sender).map(|earlier| &earlier.export);
+        let newer =
+            [closing].into_iter().chain(self.open.values()).filter_map(|exports| exports.get(&sender));
+        newer.chain(earlier).any(|export| export.at >= time)
     }
 
     /// Iterates over the senders whose scrapes may be failing in `window`, with the times of the failures, oldest first.
@@ -311,23 +325,6 @@ impl Exports {
             .filter(|(_, failure)| failure.missed == MissedScrape::Failed)
             .map(|(sender, failure)| (*sender, failure.at));
         self.failing.iter().map(|(sender, target)| (*sender, target.failed_at)).chain(new)
-    }
-
-    /// Returns when the target with these `labels` was last scraped successfully, if that is known. `exports`
-    /// are those of the window being closed.
-    fn last_successful_scrape(
-        &self,
-        sender: SenderId,
-        labels: SenderId,
-        exports: &WindowExports,
-    ) -> Option<UnixMillis> {
-        let earlier = self.closed.get(&sender).map(|earlier| &earlier.export);
-        let newest_export = exports.get(&sender).or(earlier);
-        match newest_export {
-            Some(export) if export.labels == Some(labels) => Some(export.at),
-            // The export has been forgotten, or is another target's, so keep the time from the last failure.
-            Some(_) | None => self.failing.get(&sender).and_then(|target| target.succeeded_at),
-        }
     }
 
     /// Links each sender that has no `up` series of its own to the failed scrape that wrote its end markers.
@@ -351,6 +348,19 @@ impl Exports {
             {
                 self.scraped_through.insert(sender, *target);
             }
+        }
+    }
+
+    /// Links the senders that have `left` to a target that was added recently, and has never been scraped.
+    ///
+    /// A deploy removes the old pod, and its successor may have the same values. Without this link, a sum
+    /// would seem exact and too low. A target that is always down replaces nothing, so it does not count.
+    pub(crate) fn link_to_failing_successor(&mut self, left: BTreeSet<SenderId>, now: UnixMillis) {
+        let added = self.failing.iter().filter_map(|(sender, target)| Some((target.added_at?, *sender)));
+        let newest = added.max().filter(|(added_at, _)| now.since(*added_at) <= MAX_DEPLOY_TIME);
+        let Some((_, successor)) = newest else { return };
+        for sender in left.into_iter().take(self.limit.saturating_sub(self.scraped_through.len())) {
+            self.scraped_through.entry(sender).or_insert(successor);
         }
     }
 

@@ -158,7 +158,7 @@ fn an_expression_pages_while_it_is_true_without_its_ended_input() {
     );
     let calm: Scrape<'_> = ("busy", &[("up", 1), ("depth", 1)]);
     pages.run(30, &[calm, ("other", &[("up", 1), ("age", 1)])]);
-    pages.run(1, &[calm, ("other", &[("up", STALE), ("age", STALE)])]).run(90, &[calm]);
+    pages.run(1, &[calm, ("other", &[("up", 1), ("age", STALE)])]).run(90, &[calm]);
     assert_eq!(pages.paged, BTreeSet::new());
     pages.run(30, &[BUSY]);
     assert!(pages.paged.contains("policy/backlog"), "{:?}", pages.paged);
@@ -168,30 +168,60 @@ fn an_expression_pages_while_it_is_true_without_its_ended_input() {
 }
 
 #[test]
-fn a_failed_scrape_does_not_end_the_page_of_a_recording_rule() {
-    for (up, ending) in [(1, Some(&Ending::Removed)), (0, None)] {
-        let mut pages = Pages::new("job:depth", "last");
-        pages.run(30, &[BUSY, ("rule", &[("job:depth", 80)])]);
-        let target: Scrape<'_> = ("busy", &[("up", up)]);
-        pages.run(1, &[target]).run(1, &[target, ("rule", &[("job:depth", STALE)])]).run(30, &[target]);
-        assert_eq!(pages.endings.first(), ending);
+fn the_end_of_a_recording_rule_or_of_a_target_ends_no_page() {
+    let other: Scrape<'_> = ("other", &[("up", 1)]);
+    let rule: [Scrape<'_>; 2] = [("rule", &[("depth", 80)]), ("rule", &[("depth", STALE)])];
+    let target: [Scrape<'_>; 2] = [BUSY, ("busy", &[("up", STALE), ("depth", STALE)])];
+    for [sample, marker] in [rule, target] {
+        let mut pages = Pages::new("depth", "last");
+        pages.run(30, &[sample, other]).run(1, &[marker, other]).run(90, &[other]);
+        assert!(pages.paged.contains("policy/backlog"), "{:?}", pages.paged);
+        assert_eq!(pages.endings, []);
+    }
+}
+
+#[test]
+fn a_maximum_does_not_recover_while_the_successor_of_its_bad_target_cannot_be_scraped() {
+    let starting: Scrape<'_> = ("successor", &[("up", 0)]);
+    for has_instance_label in [true, false] {
+        let mut pages = Pages { has_instance_label, ..Pages::new("depth", "max") };
+        pages.run(30, &[BUSY, HEALTHY]).run(2, &[BUSY, HEALTHY, starting]);
+        pages.run(1, &[("busy", &[("up", STALE), ("depth", STALE)]), HEALTHY, starting]);
+        pages.run(40, &[HEALTHY, starting]);
+        assert_eq!(pages.endings, [], "{has_instance_label}");
+        pages.run(30, &[HEALTHY, ("successor", &[("up", 1), ("depth", 1)])]);
+        assert_eq!(pages.endings.first(), Some(&Ending::Recovered), "{has_instance_label}");
     }
 }
 
 #[test]
 fn a_series_that_ended_during_an_outage_of_the_relay_ends_its_page() {
-    let other: Scrape<'_> = ("other", &[("up", 1)]);
+    let without_series: Scrape<'_> = ("busy", &[("up", 1)]);
     let mut pages = Pages::new("depth", "last");
-    pages.run(30, &[BUSY, other]).run(20, &[]);
+    pages.run(30, &[BUSY]).run(20, &[]);
     assert_eq!(pages.endings, []);
-    // The backlog has a late sample, which is a loss, and the markers.
+    // The backlog has a late sample, which is a loss, and the marker.
     pages.send(BUSY, 30);
-    pages.send(("busy", &[("up", STALE), ("depth", STALE)]), 31);
-    pages.run(1, &[other]);
-    // The rest of the backlog is a loss after the markers.
+    pages.send(("busy", &[("up", 1), ("depth", STALE)]), 31);
+    pages.run(1, &[without_series]);
+    // The rest of the backlog is a loss after the marker.
     pages.send(BUSY, 30);
-    pages.run(30, &[other]);
+    pages.run(30, &[without_series]);
     assert_eq!(pages.endings.first(), Some(&Ending::Removed));
+}
+
+#[test]
+fn an_ended_series_that_returns_only_with_late_samples_pages() {
+    let without_series: Scrape<'_> = ("healthy", &[("up", 1)]);
+    let mut pages = Pages::new("depth", "last");
+    pages.run(30, &[HEALTHY]).run(1, &[("healthy", &[("up", 1), ("depth", STALE)])]);
+    pages.run(90, &[without_series]);
+    assert_eq!(pages.paged, BTreeSet::new());
+    for _ in 0..15 {
+        pages.send(("healthy", &[("depth", 80)]), pages.window - 3);
+        pages.run(6, &[without_series]);
+    }
+    assert!(!pages.paged.is_empty());
 }
 
 #[test]

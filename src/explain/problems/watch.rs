@@ -455,9 +455,11 @@ impl PagingMemory {
         review: Review<'_>,
     ) -> Vec<Fault> {
         let keys = POLICY_KINDS.map(|kind| kind.about(Subject::Policy(name.to_owned())));
-        // An expression can be true without the input that has ended.
-        let ended_at = self.update_ended(name, policy, review.now);
-        let ended_at = if policy.is_true_expression() { None } else { ended_at };
+        // An expression can be true without the input that has ended, and a loss can hide that input's return.
+        let recently = review.now.minus(review.parameters.longest_hold);
+        let ended_at = self.update_ended(name, policy, review.now).filter(|at| {
+            !policy.is_true_expression() && !policy.may_have_lost_samples_after(recently.max(*at))
+        });
         // Prometheus also ends a series that only one scrape omits. So an ended series is missing data at
         // first, which ends no page and keeps the age of the symptom.
         let is_removed = ended_at.is_some_and(|at| review.now.since(at) >= review.parameters.longest_hold);

@@ -98,9 +98,6 @@ pub(super) struct SeriesCombiner<'a> {
     longest_interval: Option<Millis>,
     /// The senders whose running total has fallen in this window.
     pub(super) reset_senders: Vec<SenderId>,
-    /// Whether a stream got an end marker in this window, and whether any may still have a value.
-    has_end_marker: bool,
-    may_continue: bool,
     /// Whether a stream is unreachable because the scrapes of its sender fail.
     pub(super) has_failing_target: bool,
 }
@@ -158,10 +155,6 @@ impl<'a> SeriesCombiner<'a> {
         let has_counter_sample = self.apply_counter_samples(stream, samples, window);
         let marker = samples.ended.get(&window.key.without_start());
         stream.apply_end_marker(marker.map(|marker| marker.to_millis()), window);
-        // Prometheus also writes an end marker when a scrape fails, which does not end the series. After a
-        // recent failure, the stream is unreachable, and that keeps the series from ending. A failure that is
-        // over a lookback old may no longer have that effect, so its marker is ignored here.
-        self.has_end_marker |= marker.is_some() && !window.closing.has_late_failure(window.key.sender);
         self.has_failing_target |= stream.is_unreachable && window.failed_scrape.is_some();
         let interval = stream.established_interval(window);
         self.record_timing(stream, interval, window);
@@ -188,7 +181,6 @@ impl<'a> SeriesCombiner<'a> {
     /// regularly, has reset its counter, or still owes an export. `interval` is the stream's export interval,
     /// if that is known.
     fn record_timing(&mut self, stream: &Stream, interval: Option<Millis>, window: &StreamWindow<'_>) {
-        self.may_continue |= stream.is_live(window.closing) || stream.is_unreachable;
         self.has_regular_sender |= is_long_running(stream, window);
         if stream.is_recent_counter(window.closing) {
             self.recent_times.push(stream.newest);
@@ -208,11 +200,6 @@ impl<'a> SeriesCombiner<'a> {
                 interval: interval.or(assumed),
             });
         }
-    }
-
-    /// Returns whether the last of the series' senders has ended it in this window. A failed scrape does not count.
-    pub(super) const fn has_ended(&self) -> bool {
-        self.has_end_marker && !self.may_continue
     }
 
     /// Applies a counter's totals or deltas in this window, or an export that omits the counter and so shows
@@ -343,8 +330,6 @@ impl<'a> SeriesCombiner<'a> {
         self.unfinished.clear();
         self.longest_interval = None;
         self.reset_senders.clear();
-        self.has_end_marker = false;
-        self.may_continue = false;
         self.has_failing_target = false;
     }
 

@@ -48,9 +48,6 @@ const MIN_STORED_TOTAL: Quantity = Quantity::from_i64(10);
 /// The total from which such a coincidence is too unlikely for a page.
 const UNMISTAKABLE_TOTAL: Quantity = Quantity::from_i64(1_000);
 
-/// How long after a target's last successful scrape a recording rule may end its series. Most rules read five minutes.
-const MAX_RULE_DELAY: Millis = Millis::from_secs(10 * 60);
-
 /// The window that is being closed.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Closing<'a> {
@@ -79,11 +76,6 @@ impl Closing<'_> {
     const fn oldest_live(&self) -> UnixMillis {
         self.end().minus(self.lookback)
     }
-
-    /// Returns whether the sender's newest failed scrape is too old to make it unreachable, as in a relay's backlog.
-    fn has_late_failure(&self, sender: SenderId) -> bool {
-        self.failed_scrapes.get(&sender).is_some_and(|at| *at < self.oldest_live())
-    }
 }
 
 /// The streams of a partition, as of the newest closed window.
@@ -95,7 +87,7 @@ pub(crate) struct SenderStreams {
     pub(crate) cut_off: BTreeSet<SeriesKey>,
     /// The counters that have appeared since the last report with a value that may be a burst or an old total.
     pub(crate) large_first_values: Vec<(SeriesKey, Quantity)>,
-    /// The series that their senders have ended since the last report.
+    /// The series that a sender has ended since the last report, while it continued to export.
     pub(crate) ended: Vec<SeriesKey>,
     /// The series that lack a target in the newest closed window, because its scrapes fail.
     pub(crate) failing: Vec<SeriesKey>,
@@ -145,11 +137,7 @@ impl SenderStreams {
         index: &SeriesIndex,
     ) -> SeriesTable<SeriesSummary> {
         samples.join_classic_histograms();
-        let exports = self.exports.start_closing(closing.window, closing.oldest_live());
-        self.exports.attribute_end_markers(
-            samples.ended.iter().map(|(key, at)| (key.sender, at.to_millis())),
-            closing.failed_scrapes,
-        );
+        let exports = self.update_senders(closing, samples);
         self.add_new_streams(closing, samples, &exports, index);
         let mut summaries = SeriesTable::for_index(index);
         let mut streams = self.streams.iter_mut().peekable();
@@ -158,7 +146,6 @@ impl SenderStreams {
         let mut overdue_senders = BTreeSet::new();
         let mut crashed_senders = BTreeSet::new();
         let mut turnover = TurnoverFinder::default();
-        let mut ended = BTreeSet::new();
         self.failing.clear();
 
         // The streams, one for each sender, are sorted by series. Each round combines those of one series.
@@ -181,9 +168,6 @@ impl SenderStreams {
                 let newly_overdue = combiner.newly_overdue(closing);
                 overdue_senders
                     .extend(newly_overdue.map(|(sender, last_export)| (source, sender, last_export)));
-                if combiner.has_ended() {
-                    ended.insert(series);
-                }
                 if combiner.has_failing_target {
                     self.failing.push(SeriesKey::clone(&entry.key));
                 }
@@ -196,45 +180,65 @@ impl SenderStreams {
         self.keep_dropouts(closing, &exports, index, &mut summaries);
         crashed_senders.extend(self.find_cut_off_senders(overdue_senders, export_spread(closing.length)));
         self.record_cut_off_series(&crashed_senders, index);
-        ended.extend(self.find_ends_without_streams(closing, samples));
-        self.record_ended_series(closing, &ended, index);
+        self.record_ended_series(closing, samples, &exports, index);
         self.finish_exports(exports, closing);
         summaries
     }
 
-    /// Returns the series that have an end marker in this window but no stream. An outage of a relay can
-    /// delay a marker until the streams have expired.
-    fn find_ends_without_streams(
-        &self,
-        closing: &Closing<'_>,
-        samples: &WindowSamples,
-    ) -> impl Iterator<Item = SeriesId> {
-        // Prometheus also writes end markers when a scrape fails, and those end no series.
-        let is_end = |key: &&StreamKey| {
-            let is_failing = closing.failed_scrapes.contains_key(&key.sender)
-                || self.exports.failed_scrape(key.sender, closing.failed_scrapes).is_some();
-            !is_failing && !self.has_series(key.series)
-        };
-        samples.ended.keys().filter(is_end).map(|key| key.series)
+    /// Returns the exports of the closing window, and works out which senders are unreachable.
+    fn update_senders(&mut self, closing: &Closing<'_>, samples: &WindowSamples) -> WindowExports {
+        let exports = self.exports.start_closing(
+            closing.window,
+            closing.oldest_live(),
+            self.knows_all_senders(closing),
+        );
+        let markers = || samples.ended.iter().map(|(key, at)| (key.sender, at.to_millis()));
+        self.exports.attribute_end_markers(markers(), closing.failed_scrapes);
+        // In the shared partition, a new target may belong to any other source.
+        if closing.has_quota {
+            let left = markers().filter(|marker| !self.has_exported_with(*marker, closing, &exports));
+            let left = left.map(|(sender, _)| sender).collect();
+            self.exports.link_to_failing_successor(left, closing.end());
+        }
+        exports
     }
 
-    /// Records the `ended` series, except those of recording rules that may only lack a target whose scrapes fail.
+    /// Returns whether senders have been exporting for a whole lookback, so that any other one is new.
+    fn knows_all_senders(&self, closing: &Closing<'_>) -> bool {
+        self.exporting_since.is_some_and(|since| since < closing.oldest_live())
+    }
+
+    /// Returns whether an end marker came with an export of its sender, or was followed by one.
+    fn has_exported_with(
+        &self,
+        (sender, ended_at): (SenderId, UnixMillis),
+        closing: &Closing<'_>,
+        exports: &WindowExports,
+    ) -> bool {
+        self.exports.has_exported_since(sender, ended_at.minus(export_spread(closing.length)), exports)
+    }
+
+    /// Records the series whose last stream was ended by a sender that still exports.
+    ///
+    /// Prometheus also writes end markers for a failed scrape, for a target that has left discovery, and for a
+    /// recording rule without input. None of those shows that the series is no longer needed.
     fn record_ended_series(
         &mut self,
         closing: &Closing<'_>,
-        ended: &BTreeSet<SeriesId>,
+        samples: &WindowSamples,
+        exports: &WindowExports,
         index: &SeriesIndex,
     ) {
-        // Prometheus also ends a recording rule's series if its input comes from a target whose scrapes fail.
-        // Such a series will return, so it is not recorded as ended.
-        //
-        // This applies only in a dedicated partition (`has_quota`). In the shared one, the failing target may
-        // belong to any other source.
-        let has_outage =
-            closing.has_quota && self.exports.has_outage_since(closing.end().minus(MAX_RULE_DELAY));
-        for entry in ended.iter().filter_map(|series| index.entry(*series)) {
-            let may_only_lack_target = has_outage && is_recording_rule(&entry.key);
-            if !may_only_lack_target {
+        let mut ended = BTreeSet::new();
+        for (key, at) in &samples.ended {
+            if self.has_exported_with((key.sender, at.to_millis()), closing, exports) {
+                ended.insert(key.series);
+            }
+        }
+        for series in ended {
+            let mut streams = self.streams.range(StreamKey::all_of(series));
+            let may_continue = streams.any(|(_, stream)| stream.is_live(closing) || stream.is_unreachable);
+            if !may_continue && let Some(entry) = index.entry(series) {
                 self.ended.push(SeriesKey::clone(&entry.key));
             }
         }
@@ -439,7 +443,7 @@ impl SenderStreams {
     /// start time, senders have been exporting for a whole lookback, and no recent loss could have hidden it.
     fn is_joining_scrape_target(&self, key: &StreamKey, entry: &SeriesEntry, closing: &Closing<'_>) -> bool {
         key.start == UnixNanos::ZERO
-            && self.exporting_since.is_some_and(|since| since < closing.oldest_live())
+            && self.knows_all_senders(closing)
             && closing.losses.is_complete(&entry.key, closing.has_quota)
     }
 

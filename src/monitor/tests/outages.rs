@@ -17,8 +17,8 @@ fn selector(name: &str) -> Selector {
 fn write(monitor: &mut Monitor, target: &str, name: &str, window: u64, measure: SampleValue) {
     let scraped = PointRole::Scraped { labels: SenderId::new(target, false), server: SenderId::UNKNOWN };
     let role = if name == "up" { scraped } else { PointRole::Alone };
-    // A recording rule is not evaluated at the time of a scrape.
-    let at = time(10 * window + if target == "rule" { 6 } else { 5 });
+    // Each target is scraped at a time of its own.
+    let at = time(10 * window + if target == "new" { 6 } else { 5 });
     let mut batch = Batch::default();
     batch.set_context(PointContext::new(SenderId::new(target, true), role));
     let time = UnixNanos::from_millis(at);
@@ -36,45 +36,57 @@ fn lacks_a_target(monitor: &Monitor) -> bool {
 }
 
 #[test]
-fn the_end_of_a_recording_rule_is_no_removal_soon_after_a_target_has_failed() {
-    // The series ends in window 100.
-    for (what, name, failing, is_removal) in [
-        ("no target fails", "job:depth", 0..0, true),
-        ("a target fails", "job:depth", 99..200, false),
-        ("a target has failed for five minutes", "job:depth", 70..200, false),
-        ("a target has failed for much longer", "job:depth", 10..200, true),
-        ("a target is always down", "job:depth", 0..200, true),
-        ("the series is no recording rule", "depth", 99..200, true),
-    ] {
-        let mut monitor = monitor(100);
-        monitor.set_named_sources([key(name).source].into());
-        for window in 0..=100 {
-            write(&mut monitor, "pod", "up", window, if failing.contains(&window) { ZERO } else { ONE });
-            write(&mut monitor, "rule", name, window, if window < 100 { ONE } else { SampleValue::Ended });
+fn a_series_is_ended_only_by_a_sender_that_still_exports() {
+    let cases = [(Some(ONE), 1), (Some(ZERO), 0), (Some(SampleValue::Ended), 0), (None, 0)];
+    // By window 30 the stream has expired, as after an outage of a relay.
+    for window in [3, 30] {
+        for (up, ended) in cases.clone() {
+            let mut monitor = monitor(100);
+            for earlier in 0..window {
+                if earlier < 3 {
+                    scrape(&mut monitor, "pod", earlier);
+                }
+                close(&mut monitor, earlier);
+            }
+            write(&mut monitor, "pod", "depth", window, SampleValue::Ended);
+            if let Some(up) = up.clone() {
+                write(&mut monitor, "pod", "up", window, up);
+            }
             close(&mut monitor, window);
+            assert_eq!(monitor.catalog().ended_series(&selector("depth")).count(), ended, "{window}, {up:?}");
         }
-        assert_eq!(monitor.catalog().ended_series(&selector(name)).count() > 0, is_removal, "{what}");
     }
 }
 
 #[test]
-fn an_end_marker_counts_after_its_stream_has_expired_unless_the_scrape_failed() {
-    for (is_scraped, up, ended) in
-        [(true, SampleValue::Ended, 1), (true, ZERO, 0), (false, SampleValue::Ended, 1), (false, ZERO, 0)]
-    {
+fn a_removed_target_is_unreachable_while_its_successor_cannot_be_scraped() {
+    // The old target is removed in window 100.
+    for (what, added_in, failing, expected) in [
+        ("the successor starts slowly", 98, 98..120, 100..120),
+        ("the successor is scraped at once", 98, 0..0, 0..0),
+        ("another target is always down", 0, 0..200, 0..0),
+        ("another target was added long ago", 20, 20..200, 0..0),
+        ("another target goes down", 0, 98..200, 0..0),
+    ] {
         let mut monitor = monitor(100);
-        for window in 0..30 {
-            if window < 3 && is_scraped {
-                scrape(&mut monitor, "pod", window);
-            } else if window < 3 {
-                write(&mut monitor, "pod", "depth", window, ONE);
+        monitor.set_named_sources([key("depth").source].into());
+        let is_omitted = |window: &u64| {
+            if *window < 100 {
+                scrape(&mut monitor, "old", *window);
+            } else if *window == 100 {
+                write(&mut monitor, "old", "up", *window, SampleValue::Ended);
+                write(&mut monitor, "old", "depth", *window, SampleValue::Ended);
             }
-            close(&mut monitor, window);
-        }
-        write(&mut monitor, "pod", "depth", 3, SampleValue::Ended);
-        write(&mut monitor, "pod", "up", 3, up);
-        close(&mut monitor, 30);
-        assert_eq!(monitor.catalog().ended_series(&selector("depth")).count(), ended, "{is_scraped}");
+            if *window >= added_in {
+                write(&mut monitor, "new", "up", *window, if failing.contains(window) { ZERO } else { ONE });
+            }
+            close(&mut monitor, *window);
+            lacks_a_target(&monitor)
+        };
+        let omitted = Vec::from_iter((0..150).filter(is_omitted));
+        // A target's recovery takes effect one window later.
+        let expected = if expected.is_empty() { expected } else { expected.start..expected.end + 1 };
+        assert_eq!(omitted, Vec::from_iter(expected), "{what}");
     }
 }
 
