@@ -46,10 +46,12 @@ pub enum Veto {
     PauseCap { template: String, most: usize },
     /// A template's cap held a remedy's pause back, and people have since resumed the targets that it did pause.
     ResumedAtCap { template: String },
-    /// A calendar would resume a pause that pages.
+    /// A calendar, or a proposer without an approval, would resume a pause that pages.
     PagedPause { paused_by: String },
-    /// A policy would resume a pause that a person may have renewed in the history that a restore lost.
+    /// A person may have renewed the pause in the history that a restore lost.
     PauseFromBeforeRestore,
+    /// A person may have renewed the pause while the target was not a member of its pattern.
+    PauseFromBeforeReturn,
     /// The end of a hold would resume a target that a calendar wants paused.
     ScheduledPause { policy: String },
     /// An exception or a freeze, which `rule` describes, matches the target's name in its engine but not its ID.
@@ -94,6 +96,9 @@ impl fmt::Display for Veto {
             Self::PauseFromBeforeRestore => {
                 f.write_str("the pause is from before a restore, so a person may have renewed it since")
             }
+            Self::PauseFromBeforeReturn => f.write_str(
+                "the pause is from before the target left its pattern, so a person may have renewed it since",
+            ),
             Self::ScheduledPause { policy } => write!(f, "{policy} keeps the target paused at this time"),
             Self::OwnName { rule, .. } => write!(f, "{rule} matches the target's name in its engine"),
         }

@@ -59,6 +59,13 @@ pub(crate) fn obstacle(veto: &Veto) -> Box<Obstacle> {
             "the target was paused before a restore",
         )
         .next("resume it in the engine, unless a person wants it paused"),
+        Veto::PauseFromBeforeReturn => new(
+            Link::Target,
+            Blocked,
+            "veto_pause_from_before_return",
+            "the target was paused before it left its pattern",
+        )
+        .next("resume it in the engine, unless a person wants it paused"),
         Veto::ScheduledPause { .. } => {
             new(Link::Calendar, Waiting, "veto_scheduled_pause", "a calendar keeps the target paused")
         }

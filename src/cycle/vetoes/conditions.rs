@@ -66,6 +66,33 @@ impl From<PlanReason> for Purpose {
     }
 }
 
+/// The pauses that a change may end although they are meant for a person.
+#[derive(Clone, Copy, Debug)]
+struct ResumeRights {
+    may_end_paged_pause: bool,
+    may_end_manual_pause: bool,
+}
+
+impl ResumeRights {
+    fn of(change: Change<'_>) -> Self {
+        match change.source {
+            PlanSource::Proposal(proposal) => {
+                let is_signed_by_person = !proposal.is_from_proposer || !proposal.approved_by.is_empty();
+                Self { may_end_paged_pause: is_signed_by_person, may_end_manual_pause: is_signed_by_person }
+            }
+            PlanSource::Policy(policy) => {
+                let action = policy.action.as_ref().map(|action| action.change);
+                Self {
+                    // A policy's condition states when the cause is fixed, but a calendar's only states the time.
+                    may_end_paged_pause: !is_calendar(policy),
+                    may_end_manual_pause: action == Some(ActionKind::ResumeManualPause)
+                        && change.purpose != Purpose::Fallback,
+                }
+            }
+        }
+    }
+}
+
 /// Checks the changes of one control cycle, in the planner's order.
 pub(crate) struct VetoCheck<'a> {
     cycle: &'a Cycle,
@@ -98,21 +125,21 @@ impl<'a> VetoCheck<'a> {
         let index = self.genesis.target_index(change.target)?;
         // A rollback returns early, because no shared limit may delay it.
         let author_veto = match (change.source, change.purpose) {
-            (PlanSource::Policy(policy), Purpose::Rollback) => {
-                return self.doubtful_resume(change, policy, index);
+            (PlanSource::Policy(_), Purpose::Rollback) => {
+                return self.doubtful_resume(change, index);
             }
             (PlanSource::Proposal(proposal), Purpose::Rollback) => {
                 return veto_of_rollback(self.state, proposal);
             }
             (PlanSource::Policy(policy), Purpose::Response) => self
-                .doubtful_resume(change, policy, index)
-                .or_else(|| self.stale_evidence(change, policy, index))
+                .stale_evidence(change, policy, index)
                 .or_else(|| resumed_in_period(self.state, change, index))
                 .or_else(|| self.missing_completions(change, policy)),
-            (PlanSource::Policy(policy), Purpose::Fallback) => self.doubtful_resume(change, policy, index),
-            (PlanSource::Proposal(_), Purpose::Response | Purpose::Fallback) => None,
+            (PlanSource::Policy(_), Purpose::Fallback)
+            | (PlanSource::Proposal(_), Purpose::Response | Purpose::Fallback) => None,
         };
         excepted_or_frozen(self.state, change, index)
+            .or_else(|| self.doubtful_resume(change, index))
             .or(author_veto)
             .or_else(|| self.limits().veto(change, index))
             .or_else(|| self.resumed_at_cap(change, index))
@@ -249,36 +276,52 @@ impl<'a> VetoCheck<'a> {
         since
     }
 
-    /// Returns the veto for a policy's resume of a pause that only a person should end.
-    fn doubtful_resume(&self, change: Change<'_>, policy: &Policy, index: usize) -> Option<Veto> {
+    /// Returns the veto for a resume of a pause that only a person should end.
+    fn doubtful_resume(&self, change: Change<'_>, index: usize) -> Option<Veto> {
         if change.to != RUNNING {
             return None;
         }
-        self.paged_pause(change, policy, index).or_else(|| self.pause_from_before_restore(change, policy))
-    }
-
-    /// Returns the veto for a calendar that would end another policy's pause for which a person was paged, either
-    /// by that policy or, if it is a remedy, by the watcher whose gauges it reads.
-    fn paged_pause(&self, change: Change<'_>, policy: &Policy, index: usize) -> Option<Veto> {
-        let is_calendar = |policy: &Policy| policy.calendar_condition().is_some();
-        if !is_calendar(policy) {
+        let rights = ResumeRights::of(change);
+        if !rights.may_end_paged_pause
+            && let Some(veto) = self.paged_pause(change.target, index)
+        {
+            return Some(veto);
+        }
+        if rights.may_end_manual_pause {
             return None;
         }
-        let pauser = self.pausing_policy(change.target, index)?;
+        // A person may have renewed either of these pauses unseen, so they are treated as manual ones.
+        self.pause_from_before_restore(change.target)
+            .or_else(|| self.pause_from_before_return(change.target, index))
+    }
+
+    /// Returns the veto for ending a pause for which a person was paged, either by its policy or, if that is a
+    /// remedy, by the watcher whose gauges it reads.
+    fn paged_pause(&self, target: &TargetId, index: usize) -> Option<Veto> {
+        let pauser = self.pausing_policy(target, index)?;
         let has_paged = self.genesis.governance.asks_for_page(&pauser.name) || is_remedy(pauser);
         (has_paged && !is_calendar(pauser)).then(|| Veto::PagedPause { paused_by: pauser.name.clone() })
     }
 
-    /// Returns the veto for ending a pause from before a recovery. A person may have renewed the pause in the
-    /// history that the recovery lost, so it is treated as a manual one.
-    fn pause_from_before_restore(&self, change: Change<'_>, policy: &Policy) -> Option<Veto> {
-        let may_undo_manual_pause = policy.action.as_ref()?.change == ActionKind::ResumeManualPause
-            && change.purpose != Purpose::Fallback;
-        let paused_in = self.state.newest_plan(change.target)?.document().seq;
+    /// Returns the veto for ending a pause from before a recovery, which has lost part of the target's history.
+    fn pause_from_before_restore(&self, target: &TargetId) -> Option<Veto> {
+        let paused_in = self.state.newest_plan(target)?.document().seq;
         let cycles_since_pause = self.snapshot.cycle.number().saturating_sub(paused_in.number());
         // Only a recovery lets the cycle number leap this far (FOLD-N8).
         let precedes_recovery = cycles_since_pause >= RECOVERY_SEQUENCE_OFFSET;
-        (precedes_recovery && !may_undo_manual_pause).then_some(Veto::PauseFromBeforeRestore)
+        precedes_recovery.then_some(Veto::PauseFromBeforeRestore)
+    }
+
+    /// Returns the veto for ending a pause with which a member has returned to its pattern. No agent read the
+    /// target while it was not a member.
+    fn pause_from_before_return(&self, target: &TargetId, index: usize) -> Option<Veto> {
+        // Only a receipt gives a pause an author. A returning member gets the author back (FOLD-M7), but not the
+        // receipt. It also loses the plan if another target has taken its index.
+        let has_author = self.state.paused_by(index).is_some();
+        let has_lost_receipt =
+            self.state.plan_without_receipt(index).is_some_and(|plan| plan.document().desired == PAUSED);
+        let has_lost_plan = self.state.newest_plan(target).is_none();
+        (has_author && (has_lost_receipt || has_lost_plan)).then_some(Veto::PauseFromBeforeReturn)
     }
 
     fn pausing_policy(&self, target: &TargetId, index: usize) -> Option<&Policy> {
@@ -289,6 +332,10 @@ impl<'a> VetoCheck<'a> {
         let plan = self.state.newest_plan(target)?.document();
         if plan.desired == PAUSED { self.state.policy_of_plan(plan) } else { None }
     }
+}
+
+fn is_calendar(policy: &Policy) -> bool {
+    policy.calendar_condition().is_some()
 }
 
 /// Returns the later of two times, or the only one that is known.
@@ -359,7 +406,7 @@ pub fn is_remedy(policy: &Policy) -> bool {
 pub fn is_threshold_on_gauge(policy: &Policy) -> bool {
     matches!(policy.condition, Condition::Threshold { .. })
         && is_level(&policy.indicator)
-        && policy.calendar_condition().is_none()
+        && !is_calendar(policy)
 }
 
 /// Returns whether the policy is a threshold on a level, or an expression that reads only levels.

@@ -303,7 +303,8 @@ impl ChainWalk<'_> {
             | Veto::MissingCompletions
             | Veto::PauseCap { .. }
             | Veto::PagedPause { .. }
-            | Veto::PauseFromBeforeRestore => Verdict::Unanswered,
+            | Veto::PauseFromBeforeRestore
+            | Veto::PauseFromBeforeReturn => Verdict::Unanswered,
         }
     }
 

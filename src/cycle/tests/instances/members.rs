@@ -4,6 +4,7 @@ use super::{
     DagFleetFixture, EXAMPLE, NO_PLANS, genesis,
     observed::{EVALUATED, RUNNING, dag_target_id, expected_pause_plan},
 };
+use crate::Veto;
 use quorate_documents::{
     fixtures::{agent_key, operator_keys},
     genesis::Genesis,
@@ -16,8 +17,8 @@ use quorate_documents::{
 use quorate_knowledge::{
     fold::{ApplyObstacle, Withdrawal},
     log::{change::FoldChange, command::ControlCommand},
-    operator_request::{AllTargets, OperatorAction, StopMode, TargetSelection},
-    proposal::{ProposalAction, ProposedChange},
+    operator_request::{AllTargets, OperatorAction, OperatorRequest, StopMode, TargetSelection},
+    proposal::{Proposal, ProposalAction, ProposalState, ProposedChange},
 };
 use quorate_types::{Digest, Millis, SecretKey, TargetId};
 
@@ -37,6 +38,23 @@ fn with_pattern(pattern_keys: &str, action_keys: &str) -> Genesis {
 
 fn ordinary() -> Genesis {
     with_pattern("max_members = 10\nmax_changing = 10", "")
+}
+
+/// Returns a fleet whose member `a` the example policy has paused, after the cooldown. A proposer may resume it with
+/// this many `approvals`.
+fn with_proposer(pages: bool, approvals: u32) -> DagFleetFixture {
+    let policy = EXAMPLE.replace("[[policy]]\n", &format!("[[policy]]\npage = {pages}\n"));
+    let proposer = format!(
+        "[[proposer]]\nname = 'bot'\nkey = '{}'\ntargets = ['{DAGS}']\nchanges = ['resume']\nper_hour = 4\n\
+         mode = 'act'\napprovals = {approvals}\n",
+        raw(&other_key())
+    );
+    let text = pattern(DAGS, "max_members = 10\nmax_changing = 10") + &proposer + &policy;
+    let mut fleet = DagFleetFixture::from_genesis(&genesis(&text, "row"));
+    fleet.keep_listing(3, &["a"]);
+    assert_eq!(fleet.fail_dags_until_plan(&["a"], 1), expected_pause_plan("a"));
+    fleet.keep_listing(120, &["a"]);
+    fleet
 }
 
 fn other_key() -> SecretKey {
@@ -135,6 +153,45 @@ impl DagFleetFixture {
         let action = ProposalAction::Submit(Box::new(change));
         self.commit_operator_request(&[0], OperatorAction::Proposal { action });
         assert_eq!(self.fail_dags_until_plan(&[], 3).len(), 1);
+    }
+
+    /// Proposes with the key of `with_proposer` to resume the DAG `a`, and returns the proposal's ID.
+    fn propose_resume(&mut self) -> Digest {
+        let change = ProposedChange {
+            target: dag_target_id("a"),
+            from: DesiredState::Paused {},
+            to: DesiredState::Running {},
+            reason: "fixed".to_owned(),
+            hold: None,
+            finding: None,
+        };
+        self.counter += 1;
+        let request = OperatorRequest {
+            v: 1,
+            cluster: self.cluster.committee.cluster(),
+            epoch: self.cluster.committee.epoch(),
+            counter: self.counter,
+            expires_at: self.now().plus(Millis::from_secs(60)),
+            request: OperatorAction::Proposal { action: ProposalAction::Submit(Box::new(change)) },
+        };
+        self.commit_command(ControlCommand::OperatorRequest {
+            envelope: request.sign(&other_key()).to_json(),
+        });
+        assert_eq!(self.last_refusal(), None);
+        self.only_proposal().id
+    }
+
+    fn only_proposal(&self) -> &Proposal {
+        self.state().proposals().iter().next().expect("there is a proposal")
+    }
+
+    /// Runs until a plan is applied, for at most two windows. Returns the last vetoes, and whether the DAG `a` is then running.
+    fn resume_outcome(&mut self) -> (Vec<Veto>, bool) {
+        self.fail_dags_until_plan(&[], 2);
+        let vetoes = self.cluster.cycles[0].vetoes_in(self.state().cycle());
+        let index = self.current_genesis().target_index(&dag_target_id("a")).expect("it is a target");
+        let state = self.state().target(index).expect("it is a target").state;
+        (vetoes.map(|vetoed| vetoed.veto.clone()).collect(), state == DesiredState::Running {})
     }
 
     fn resume_all(&mut self) {
@@ -248,6 +305,54 @@ fn a_member_that_returns_keeps_its_stop_and_its_cooldown() {
     assert_eq!(fleet.fail_dags_until_plan(&["cooling", "new", "stopped"], 1), expected_pause_plan("new"));
     assert_eq!(fleet.fail_dags_until_plan(&["cooling", "stopped"], 15), NO_PLANS);
     assert_eq!(fleet.fail_dags_until_plan(&["cooling", "stopped"], 30), expected_pause_plan("cooling"));
+}
+
+#[test]
+fn a_proposer_resumes_a_pause_that_pages_only_with_an_approval() {
+    let mut fleet = with_proposer(true, 0);
+    fleet.propose_resume();
+    let (vetoes, is_running) = fleet.resume_outcome();
+    assert!(matches!(vetoes[..], [Veto::PagedPause { .. }]) && !is_running, "{vetoes:?}");
+    let windows_left = fleet.only_proposal().deadline_ms.since(fleet.now()).as_millis() / 10_000;
+    fleet.run_idle_windows(windows_left + 2);
+    assert!(matches!(fleet.only_proposal().state, ProposalState::Refused { .. }), "it expires");
+
+    let mut fleet = with_proposer(true, 1);
+    let action = ProposalAction::Approve { target: dag_target_id("a"), proposal: fleet.propose_resume() };
+    fleet.commit_operator_request(&[0], OperatorAction::Proposal { action });
+    assert_eq!(fleet.resume_outcome(), (vec![], true));
+
+    let mut fleet = with_proposer(false, 0);
+    fleet.propose_resume();
+    assert_eq!(fleet.resume_outcome(), (vec![], true), "this pause does not page");
+}
+
+#[test]
+fn a_proposer_resumes_the_pause_of_a_returned_member_only_with_an_approval() {
+    // `new` takes the index of `a`, which then returns without its plan.
+    for meanwhile in [&["row"][..], &["row", "new"]] {
+        for approvals in [0, 1] {
+            let mut fleet = with_proposer(false, approvals);
+            fleet.keep_listing(RETIREMENT_WINDOWS, &["row"]);
+            fleet.keep_listing(3, meanwhile);
+            let list = fleet.list_of(DAGS, &[("a", DesiredState::Paused {})]);
+            fleet.commit_list(&list, &agent_key());
+            fleet.run_idle_windows(3);
+            fleet.report_state(&dag_target_id("a"), DesiredState::Paused {});
+            let proposal = fleet.propose_resume();
+            if approvals == 0 {
+                assert_eq!(
+                    fleet.resume_outcome(),
+                    (vec![Veto::PauseFromBeforeReturn], false),
+                    "{meanwhile:?}"
+                );
+            } else {
+                let action = ProposalAction::Approve { target: dag_target_id("a"), proposal };
+                fleet.commit_operator_request(&[0], OperatorAction::Proposal { action });
+                assert_eq!(fleet.resume_outcome(), (vec![], true), "{meanwhile:?}");
+            }
+        }
+    }
 }
 
 #[test]

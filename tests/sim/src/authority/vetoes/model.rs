@@ -229,6 +229,11 @@ impl Model {
         }
         let has_paged = dag.paused_by == Some(Author::Template(Gauge::Failing));
         require(plan.author != Author::Calendar || !has_paged, "a calendar resumed a pause that pages")?;
+        // The proposer needs no approval, and gets none.
+        if plan.author == Author::Proposer && !plan.is_rollback {
+            require(!has_paged, "a proposer resumed a pause that pages")?;
+            require(!dag.is_pause_from_before_restore, "a proposer resumed a pause from before a restore")?;
+        }
         let is_by_policy = matches!(plan.author, Author::Template(_) | Author::Calendar);
         require(
             !is_by_policy || !dag.is_pause_from_before_restore,
