@@ -2,6 +2,8 @@
 //!
 //! Invariant: a proposal whose plan ran out of time without a receipt is never described as not applied.
 
+use crate::vetoes;
+use quorate_cycle::Veto;
 use quorate_knowledge::{
     fold::Withdrawal,
     proposal::{Proposal, ProposalState},
@@ -25,6 +27,13 @@ pub fn describe_state(proposal: &Proposal) -> String {
         return format!("may or may not have been applied: {}", Withdrawal::Unanswered);
     }
     proposal.describe_state()
+}
+
+/// Explains why a vetoed proposal waits, and adds the next step if a person has one to take.
+#[must_use]
+pub fn describe_veto(veto: &Veto) -> String {
+    let next_step = vetoes::obstacle(veto).next.map_or_else(String::new, |next| format!("; {next}"));
+    format!("it waits, vetoed because {veto}{next_step}")
 }
 
 /// Returns the proposal's label, followed by its state.

@@ -18,7 +18,10 @@ use quorate_api::{
 };
 use quorate_cycle::Cycle;
 use quorate_documents::{engine_errors::EngineError, head::Mode, plan::DesiredState, policy::PolicyMode};
-use quorate_explain::text::{describe_stop_details, format_date};
+use quorate_explain::{
+    proposals::describe_veto,
+    text::{describe_stop_details, format_date},
+};
 use quorate_knowledge::{
     fold::ReplicatedState,
     proposal::{Proposal, ProposalRefusal, ProposalState, ProposedChange},
@@ -129,7 +132,7 @@ fn dropped_rollback(
 }
 
 fn veto_delay(cycle: &Cycle, proposal: &Proposal) -> Option<ProposalRefusal> {
-    let why = format!("it waits, vetoed because {}", cycle.veto_of_proposal(proposal)?);
+    let why = describe_veto(cycle.veto_of_proposal(proposal)?);
     Some(ProposalRefusal { limit: "veto".to_owned(), why, nearest: None, retry_ms: None })
 }
 

@@ -168,7 +168,7 @@ class Situation(unittest.TestCase):
         )
         self.cluster.start(name, "agent", "run", f"--config={name}.toml")
 
-    def create_proposer(self, key):
+    def create_proposer(self, key, change="pause"):
         """Creates a key, and returns the table that grants it to the proposer `bot`."""
         self.cluster.run("key", "new", key)
         public_key = (self.cluster.directory / f"{key}.pub").read_text().strip()
@@ -177,7 +177,7 @@ class Situation(unittest.TestCase):
         name = "bot"
         key = "{public_key}"
         targets = ["airflow/dag/*"]
-        changes = ["pause"]
+        changes = ["{change}"]
         per_hour = 60
         approvals = 0
         mode = "act"
@@ -345,6 +345,24 @@ class Replica(Situation):
         self.cluster.gauges["quorate_pipeline_a"] = BAD
         self.wait_for_output("only a person resumes it", "why", "reopen")
         self.assertEqual(self.airflow.writes, ["a"])
+
+    def test_a_proposer_does_not_resume_what_a_remedy_has_paused(self):
+        cluster = self.cluster
+        self.start(remedy() + self.create_proposer("bot.key", "resume"), longest_hold="20s")
+        cluster.gauges["quorate_pipeline_a"] = BAD
+        self.wait_for_output("applied", "history", "--target=airflow/dag/a")
+        resume = ["proposal", "new", "airflow/dag/a", "--resume", "--reason=a test", "--timeout=110"]
+        cluster.wait_until(lambda: cluster.attempt(*resume, "--dry-run").returncode == 0, "the cooldown")
+        command = cluster.start_other("command", cluster.program, *resume, "--operator-key=bot.key")
+        reason = "only a person resumes it; fix the cause, then resume it in the engine"
+        self.wait_for_log("command", reason)
+        self.wait_for_output(reason, "proposal", "list")
+        self.wait_for_output(reason, "why", "airflow/dag/a")
+        self.assertEqual(self.airflow.writes, ["a"])
+
+        cluster.run(*resume)
+        self.assertEqual(self.airflow.writes, ["a", "a"])
+        self.assertEqual(command.wait(120), 4, cluster.log("command"))
 
 
 class Commands(Situation):
