@@ -57,6 +57,11 @@ impl Connection {
         Self { transport: self.transport.with_limits(limits), credentials: Arc::clone(&self.credentials) }
     }
 
+    /// Returns the credentials for the next request.
+    pub(crate) async fn session(&self) -> Result<Arc<Session>, RequestError> {
+        self.credentials.session(&self.transport, None).await
+    }
+
     /// Sends a request without waiting for the engine to recover, so that a change is never made later than it was decided.
     pub(crate) async fn call<T: DeserializeOwned>(&self, request: &Request) -> Result<T, RequestError> {
         self.send(request).await?.parse()
@@ -86,7 +91,7 @@ impl Connection {
     /// Sends a request, and returns the response whatever its status is. If the credentials seem to have
     /// expired, it renews them and tries once more.
     pub(crate) async fn send(&self, request: &Request) -> Result<Reply, RequestError> {
-        let mut session = self.credentials.session(&self.transport, None).await?;
+        let mut session = self.session().await?;
         let mut reply = self.transport.send(request, &session).await?;
         if reply.may_reject_credentials(request) {
             let rejection = Rejection { session: &session, reply: &reply };

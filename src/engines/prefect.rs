@@ -2,20 +2,28 @@
 //!
 //! Invariant: a token is requested only after the server has asked for one.
 
-use std::sync::Arc;
+use std::sync::{
+    Arc,
+    atomic::{AtomicU64, Ordering},
+};
 
 use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use serde::Deserialize;
 use tokio::sync::Mutex;
 
 use crate::{
-    Login, RequestError,
+    ActuatorError, Login, RequestError,
     connection::{
         Credentials, Rejection, Reply, Request, Session, SessionFuture, StoredCredentials, Transport,
     },
+    discovery::EngineClient,
+    http::next_step_for_status,
     sensitive_header,
 };
-use quorate_runtime::clock::wall_clock;
+use quorate_runtime::{
+    clock::wall_clock,
+    http::client::{HttpResponse, ResponseLimits},
+};
 
 const TOKEN_HEADER: HeaderName = HeaderName::from_static("prefect-csrf-token");
 const CLIENT_HEADER: HeaderName = HeaderName::from_static("prefect-csrf-client");
@@ -42,7 +50,7 @@ impl PrefectCredentials {
             let login = self.login.session(transport, None).await?;
             return Ok(with_csrf_headers(&login, &*self.csrf_headers.lock().await));
         };
-        if asks_for_token(rejection.reply) {
+        if asks_for_token(rejection.reply.status(), rejection.reply.body()) {
             self.renew_token(transport, rejection.session).await
         } else {
             self.renew_login(transport, rejection).await
@@ -101,9 +109,27 @@ impl Credentials for PrefectCredentials {
     }
 }
 
+impl EngineClient {
+    /// Returns the headers with which to repeat a request that another client has sent to this Prefect, if its
+    /// `response` asks for a CSRF token. Prefect has not executed such a request.
+    pub async fn request_csrf_headers(
+        &self,
+        response: &HttpResponse,
+        limits: ResponseLimits,
+    ) -> Result<Option<HeaderMap>, ActuatorError> {
+        if !asks_for_token(response.status, &response.body) {
+            return Ok(None);
+        }
+        let connection = self.connection.with_limits(limits);
+        let request = async { request_token(connection.transport(), &*connection.session().await?).await };
+        let doing = "get a CSRF token from Prefect";
+        request.await.map(Some).map_err(|error| error.while_doing(doing.to_owned(), next_step_for_status))
+    }
+}
+
 /// Returns whether Prefect has refused the request because it lacks a valid CSRF token.
-fn asks_for_token(reply: &Reply) -> bool {
-    reply.status() == StatusCode::FORBIDDEN && String::from_utf8_lossy(reply.body()).contains("CSRF")
+fn asks_for_token(status: StatusCode, body: &[u8]) -> bool {
+    status == StatusCode::FORBIDDEN && String::from_utf8_lossy(body).contains("CSRF")
 }
 
 /// Asks the server for a CSRF token, and returns the headers that carry it.
@@ -113,8 +139,11 @@ async fn request_token(transport: &Transport, login: &Session) -> Result<HeaderM
         token: String,
     }
 
-    // The server keeps one token for each client, so two processes must not share a name.
-    let client = format!("quorate-{}-{}", std::process::id(), wall_clock().as_millis());
+    static REQUESTED: AtomicU64 = AtomicU64::new(0);
+
+    // The server keeps one token for each client, so no two requests may share a name.
+    let number = REQUESTED.fetch_add(1, Ordering::Relaxed);
+    let client = format!("quorate-{}-{}-{number}", std::process::id(), wall_clock().as_millis());
     let request = Request::get(format!("/csrf-token?client={client}"));
     let Issued { token } = transport.send(&request, login).await?.parse()?;
     let to_header = |name: HeaderName, text: &str| -> Result<(HeaderName, HeaderValue), RequestError> {

@@ -26,7 +26,7 @@ use crate::{
 };
 use quorate_engines::{
     Endpoint, HeaderFile, RequestError,
-    discovery::EngineClient,
+    discovery::{EngineClient, EngineKind},
     kubernetes::{KubeconfigError, ResourceNameError},
 };
 use quorate_runtime::{
@@ -164,6 +164,7 @@ fn open_engine(
         clients.push(EngineClient::open(*engine, endpoint(url), login.clone()));
     }
     clients.extend(cluster.as_ref().map(|cluster| EngineClient::for_cluster(cluster.api())));
+    let prefect = clients.iter().find(|client| client.engine() == EngineKind::Prefect).cloned();
     let selectors = Vec::from_iter(config.targets.iter().map(|(selector, _)| selector.clone()));
     listers.extend(clients.into_iter().map(|client| EngineLister { client, selectors: selectors.clone() }));
 
@@ -188,7 +189,7 @@ fn open_engine(
             ActuatorConfig::Keda => ActuatorPrototype::Keda { is_read_only: false },
             ActuatorConfig::Http(path) => {
                 let file = read_http_file(path, selector)?;
-                ActuatorPrototype::Http(HttpActuator::new(file, client.clone()))
+                ActuatorPrototype::Http(HttpActuator::new(file, client.clone()).with_prefect(prefect.clone()))
             }
             ActuatorConfig::Exec(command) => ActuatorPrototype::Exec(command.clone()),
             ActuatorConfig::WorkerPool { slots } => {

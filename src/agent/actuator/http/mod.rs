@@ -1,8 +1,9 @@
 //! The actuator that controls an engine with HTTP requests defined in a file. spec/agents.md describes the
 //! file format.
 //!
-//! It has no engine-specific logic. It inspects only a response's status and the one value that the file's
-//! JSON pointer selects. Invariant: secrets are redacted from every URL in an error or log.
+//! It inspects only a response's status and the one value that the file's JSON pointer selects. A file cannot hold
+//! Prefect's CSRF token, which expires, so the engine's client supplies that.
+//! Invariant: secrets are redacted from every URL in an error or log.
 
 mod file;
 mod template;
@@ -27,7 +28,8 @@ use quorate_documents::{
     plan::{DesiredState, Plan},
 };
 use quorate_engines::{
-    LoginBackoff, Secret, redacted_excerpt, refusal_error, response_excerpt, sensitive_header,
+    LoginBackoff, Secret, discovery::EngineClient, redacted_excerpt, refusal_error, response_excerpt,
+    sensitive_header,
 };
 use quorate_execute::agent::{ApplyGoal, PlanAttempt};
 use quorate_runtime::http::client::{
@@ -44,6 +46,8 @@ pub struct HttpActuator {
     file: Arc<HttpFile>,
     labels: BTreeMap<String, String>,
     backoff: Arc<LoginBackoff>,
+    /// The client of `[engine.prefect]`, which gets CSRF tokens.
+    prefect: Option<EngineClient>,
 }
 
 impl HttpActuator {
@@ -54,7 +58,13 @@ impl HttpActuator {
             file: Arc::new(file),
             labels: BTreeMap::new(),
             backoff: Arc::default(),
+            prefect: None,
         }
+    }
+
+    /// Returns an actuator that gets a CSRF token from `prefect` whenever a response asks for one.
+    pub(crate) fn with_prefect(self, prefect: Option<EngineClient>) -> Self {
+        Self { prefect, ..self }
     }
 
     /// Returns an actuator that shares these requests and connections, and uses `labels` as the values of
@@ -104,7 +114,7 @@ impl HttpActuator {
             return Err(no_answer(HttpError::TokenInClear(url)));
         }
 
-        let headers = render_headers(request, &values)
+        let mut headers = render_headers(request, &values)
             .map_err(|name| ActuatorError::Header { doing: doing(), header: name.to_string() })?;
         let body = request
             .body
@@ -121,8 +131,14 @@ impl HttpActuator {
             let refusal = HttpResponse { status, body: earlier_body.into(), retry_after: None };
             return Err(refusal_error(doing(), &refusal, &secrets));
         }
-        let response =
-            self.client.send(request.method.clone(), &url, headers, body, limits).await.map_err(no_answer)?;
+        let send = |headers| self.client.send(request.method.clone(), &url, headers, body.clone(), limits);
+        let mut response = send(headers.clone()).await.map_err(no_answer)?;
+        if let Some(prefect) = &self.prefect
+            && let Some(csrf_headers) = prefect.request_csrf_headers(&response, limits).await?
+        {
+            headers.extend(csrf_headers);
+            response = send(headers).await.map_err(no_answer)?;
+        }
         if has_password && response.status == StatusCode::UNAUTHORIZED {
             self.backoff.refused(&secrets, response.status, &response_excerpt(&response, &secrets));
         } else {

@@ -7,7 +7,12 @@ use std::{
     sync::{Arc, Mutex},
 };
 
-use axum::{Router, http::StatusCode, response::IntoResponse as _, routing::get};
+use axum::{
+    Json, Router,
+    http::{HeaderMap, StatusCode},
+    response::IntoResponse as _,
+    routing::{get, patch},
+};
 
 use super::{
     super::{Actuator as _, ActuatorError, recorded::RecordedAirflow, recording::RecordedEngine},
@@ -16,6 +21,10 @@ use super::{
 use quorate_documents::{
     fixtures::{certified_plan, plan},
     plan::{DesiredState, Limits, Plan, Preconditions},
+};
+use quorate_engines::{
+    Endpoint, Login,
+    discovery::{EngineClient, EngineKind},
 };
 use quorate_execute::agent::{ApplyGoal, PlanAttempt};
 use quorate_runtime::{causes::error_chain, http::client::HttpClient};
@@ -616,6 +625,35 @@ async fn recorded_temporal_schedule_is_paused_and_its_task_queue_is_limited() {
         named("missing").read(&plan).await.expect_err("the default applies only to an omitted field");
     }
     engine.finish();
+}
+
+#[tokio::test]
+async fn a_change_is_repeated_once_with_the_csrf_token_that_prefect_asks_for() {
+    for (accepted_token, refusal, expected_requests) in
+        [("issued", "Missing CSRF token.", 2), ("other", "Invalid CSRF token.", 2), ("other", "Forbidden", 1)]
+    {
+        let requests = Arc::new(Mutex::new(0));
+        let counted = Arc::clone(&requests);
+        let change = async move |headers: HeaderMap| {
+            *counted.lock().expect("the lock is not poisoned") += 1;
+            let is_valid = headers.get("prefect-csrf-token").is_some_and(|token| token == accepted_token);
+            if is_valid { (StatusCode::OK, "") } else { (StatusCode::FORBIDDEN, refusal) }
+        };
+        let router = Router::new()
+            .route("/api/csrf-token", get(async || Json(serde_json::json!({"token": "issued"}))))
+            .route("/api/work_pools/etl", patch(change));
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a free port");
+        let url = format!("http://{}", listener.local_addr().expect("it is bound"));
+        tokio::spawn(axum::serve(listener, router).into_future());
+        let text = include_str!("../../../../examples/engines/prefect-work-pool.toml");
+        let prefect =
+            EngineClient::open(EngineKind::Prefect, Endpoint::new(HttpClient::new(), &url), Login::Anonymous);
+        let http = http_actuator(&text.replace("http://127.0.0.1:4200", "SERVER"), &url, Path::new("."))
+            .with_prefect(Some(prefect));
+        let result = http.set(&certified_plan(&plan()), ApplyGoal::Desired, PlanAttempt::FIRST).await;
+        assert_eq!(result.is_ok(), accepted_token == "issued", "{refusal}: {result:?}");
+        assert_eq!(*requests.lock().expect("the lock is not poisoned"), expected_requests, "{refusal}");
+    }
 }
 
 #[tokio::test]
