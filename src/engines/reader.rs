@@ -11,6 +11,7 @@ mod engine_type;
 mod gauge;
 mod history;
 mod kubernetes;
+mod opaque_schedule;
 mod prefect;
 mod temporal;
 #[cfg(test)]

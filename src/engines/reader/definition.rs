@@ -9,7 +9,10 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-use super::timetable::{Timetable, due_times_after, first_due_after};
+use super::{
+    opaque_schedule::OpaqueSchedule,
+    timetable::{Timetable, due_times_after, first_due_after},
+};
 use crate::{
     airflow::reader::find_next_due,
     facts::{Cause, LoadError, bounded_text},
@@ -72,6 +75,9 @@ pub struct Definition {
     #[serde(default)]
     pub(crate) is_paused_by_engine: bool,
     pub(crate) due_times: DueTimes,
+    /// The active schedules that have no timetable in [`DueTimes::SinceLastRun`].
+    #[serde(skip)]
+    pub(crate) opaque_schedules: Vec<OpaqueSchedule>,
     /// The seconds of a minute at which it can be due, for an engine that does not mark manual runs.
     #[serde(skip)]
     pub(crate) due_seconds: BTreeSet<u8>,
@@ -312,10 +318,13 @@ impl Definition {
                 let already_owed = records.next_due.filter(|due| {
                     last_activity < *due && *due <= excused_until && is_due_at(timetables, *due)
                 });
-                planned
-                    .and_then(unless_created)
-                    .or(already_owed)
-                    .or_else(|| first_due_after(timetables, excused_until))
+                planned.and_then(unless_created).or(already_owed).or_else(|| {
+                    let estimates = self
+                        .opaque_schedules
+                        .iter()
+                        .filter_map(|schedule| schedule.estimate_next_due(&records.runs, excused_until, now));
+                    estimates.chain(first_due_after(timetables, excused_until)).min()
+                })
             }
             DueTimes::SinceLastSuccess { timetables, after } => {
                 // A paused pipeline misses nothing after its last run.

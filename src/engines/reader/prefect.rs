@@ -15,6 +15,7 @@ use std::{
     },
 };
 
+use axum::http::StatusCode;
 use futures_util::{TryFutureExt as _, future::LocalBoxFuture};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -45,6 +46,8 @@ const MAX_QUOTA: usize = 200;
 const MAX_OPEN_RUNS: usize = 1_000;
 /// The most open runs to ask about in each poll, beyond those that time filters find.
 const MAX_FOLLOWED_RUNS: usize = 100;
+/// The page size to ask for, which is the most that a server allows by default.
+const PAGE_SIZE: usize = 200;
 const ACTIVE_STATES: [&str; 4] = ["PENDING", "RUNNING", "PAUSED", "CANCELLING"];
 const NEWEST_FIRST: &str = "EXPECTED_START_TIME_DESC";
 const DAY: Millis = Millis::from_secs(86_400);
@@ -54,8 +57,8 @@ pub(super) struct PrefectReader {
     connection: Connection,
     has_quota: bool,
     deployments: AtomicUsize,
-    /// The length of the longest page so far. A shorter page is the last, whatever the server's limit is.
-    longest_page: AtomicUsize,
+    /// [`PAGE_SIZE`], or the lower limit that the server has named since the last listing.
+    page_size: AtomicUsize,
     /// The names by ID. Prefect cannot rename a flow.
     flows: Mutex<BTreeMap<String, String>>,
     /// The runs that had started ahead of their time at the last listing. One request finds those of all deployments.
@@ -91,10 +94,13 @@ impl Reader for PrefectReader {
     fn list(&self, now: UnixMillis) -> Read<'_, Listing> {
         Box::pin(async move {
             self.apply_quota().await;
-            let pipelines = self.list_deployments().await?;
+            // The server's limit may have been raised.
+            self.page_size.store(PAGE_SIZE, Ordering::Relaxed);
+            let mut pipelines = self.list_deployments().await?;
             // The quota depends on the number of deployments, so it is applied again.
             self.deployments.store(pipelines.len(), Ordering::Relaxed);
             self.apply_quota().await;
+            self.add_scheduler_activity(&mut pipelines, now).await?;
             let early_runs = self.list_early_runs(now).await?;
             *self.early_runs.lock().unwrap_or_else(PoisonError::into_inner) = early_runs;
             Ok(Listing { blockers: self.list_dead_runs(now).await, ..Listing::of(pipelines) })
@@ -169,7 +175,7 @@ impl Reader for PrefectReader {
 
             // An earlier pause leaves the same gap as a dead scheduler. A planned future run shows that the scheduler
             // works.
-            if seems_overdue(deployment, &history.runs, now) {
+            if needs_planned_run(deployment, &history.runs, now) {
                 history.planned = self.read_planned_run(&deployment.id, now).await?;
             }
             Ok(history)
@@ -205,12 +211,13 @@ impl Reader for PrefectReader {
     }
 }
 
-/// Returns whether an active deployment's `runs` show no due time in the future.
-fn seems_overdue(deployment: &Definition, runs: &Runs, now: UnixMillis) -> bool {
+/// Returns whether an active deployment's schedules and `runs` give no exact due time in the future.
+fn needs_planned_run(deployment: &Definition, runs: &Runs, now: UnixMillis) -> bool {
     let mut records = Pipeline { runs: runs.clone(), ..Pipeline::default() };
     deployment.describe(&mut records, None, now);
     let should_run = records.has_own_trigger && !deployment.is_paused;
-    should_run && records.next_due.is_none_or(|due| due <= now)
+    let is_exact = deployment.opaque_schedules.is_empty();
+    should_run && (!is_exact || records.next_due.is_none_or(|due| due <= now))
 }
 
 impl PrefectReader {
@@ -220,7 +227,7 @@ impl PrefectReader {
             has_quota: purpose == Purpose::Watch || connection.url().contains("/accounts/"),
             connection,
             deployments: AtomicUsize::new(0),
-            longest_page: AtomicUsize::new(0),
+            page_size: AtomicUsize::new(PAGE_SIZE),
             flows: Mutex::default(),
             early_runs: Mutex::default(),
         }
@@ -308,13 +315,32 @@ impl PrefectReader {
         Ok(group_by_deployment(self.read_all("/flow_runs/filter", &filter).await?, now))
     }
 
+    /// Sets when the scheduler last planned a run of any deployment, in those that have an opaque schedule. Prefect
+    /// reports the scheduler's health in no other way.
+    async fn add_scheduler_activity(
+        &self,
+        deployments: &mut [Definition],
+        now: UnixMillis,
+    ) -> Result<(), RequestError> {
+        let schedules = deployments.iter_mut().flat_map(|deployment| &mut deployment.opaque_schedules);
+        let schedules = Vec::from_iter(schedules);
+        if schedules.is_empty() {
+            return Ok(());
+        }
+        // Prefect cannot sort by creation, but the IDs of planned runs start with that time.
+        let filter = json!({ "flow_runs": planned_after(now), "sort": "ID_DESC" });
+        let (planned, _) = self.read_page::<FlowRun>("/flow_runs/filter", &filter, 0).await?;
+        let seen_at = planned.iter().filter_map(FlowRun::planned_at).max();
+        for schedule in schedules {
+            schedule.scheduler_seen_at = seen_at;
+        }
+        Ok(())
+    }
+
     /// Returns the due time of the next automatic run that Prefect has created in advance, if any.
     async fn read_planned_run(&self, id: &str, now: UnixMillis) -> Result<Option<UnixMillis>, RequestError> {
-        let runs = json!({
-            "deployment_id": { "any_": [id] },
-            "expected_start_time": { "after_": to_rfc_3339(now) },
-            "state": { "type": { "any_": ["SCHEDULED"] } },
-        });
+        let mut runs = planned_after(now);
+        runs["deployment_id"] = json!({ "any_": [id] });
         let filter = json!({ "flow_runs": runs, "sort": "EXPECTED_START_TIME_ASC" });
         let (planned, _) = self.read_page::<FlowRun>("/flow_runs/filter", &filter, 0).await?;
         Ok(planned.iter().map(FlowRun::to_run).find(Run::is_automatic).map(|run| run.due))
@@ -340,8 +366,8 @@ impl PrefectReader {
         Err(RequestError::TooManyPages(MAX_PAGES))
     }
 
-    /// Returns a page, and whether it is known to be the last. The request sets no page size, because a
-    /// server refuses one above its own maximum.
+    /// Returns a page, and whether it is known to be the last. A server refuses a page size above its limit, so a page
+    /// is the last if it is shorter than its own request asked for. That holds even if the limit has just changed.
     async fn read_page<T: DeserializeOwned>(
         &self,
         path: &str,
@@ -350,12 +376,31 @@ impl PrefectReader {
     ) -> Result<(Vec<T>, bool), RequestError> {
         let mut body = filter.clone();
         body["offset"] = offset.into();
-        let page: Vec<T> = self.connection.read(&Request::post(path, &body)).await?;
-        // The server's page size is unknown, but is at least that of the longest page so far.
-        let longest_earlier_page = self.longest_page.fetch_max(page.len(), Ordering::Relaxed);
-        let is_last = page.is_empty() || page.len() < longest_earlier_page;
-        Ok((page, is_last))
+        let mut size = self.page_size.load(Ordering::Relaxed);
+        // Each repeat asks for a smaller page, so the loop ends.
+        loop {
+            body["limit"] = size.into();
+            match self.connection.read::<Vec<T>>(&Request::post(path, &body)).await {
+                Ok(page) => {
+                    let is_last = page.len() < size;
+                    return Ok((page, is_last));
+                }
+                Err(error) => {
+                    size = find_page_limit(&error).filter(|limit| (1..size).contains(limit)).ok_or(error)?;
+                    self.page_size.store(size, Ordering::Relaxed);
+                }
+            }
+        }
     }
+}
+
+/// Returns the server's page limit, if `error` is its refusal of a larger page.
+fn find_page_limit(error: &RequestError) -> Option<usize> {
+    let RequestError::Refused { status: StatusCode::UNPROCESSABLE_ENTITY, excerpt, .. } = error else {
+        return None;
+    };
+    let (_, rest) = excerpt.split_once("Invalid limit: must be less than or equal to ")?;
+    rest.split(|character: char| !character.is_ascii_digit()).next()?.parse().ok()
 }
 
 impl RunPages for DeploymentRuns<'_> {
@@ -392,6 +437,14 @@ impl RunPages for DeploymentRuns<'_> {
 
 fn open_states() -> Value {
     json!({ "type": { "any_": ([&["SCHEDULED"][..], &ACTIVE_STATES].concat()) } })
+}
+
+/// Returns the filter for runs that wait for a time after `now`.
+fn planned_after(now: UnixMillis) -> Value {
+    json!({
+        "expected_start_time": { "after_": to_rfc_3339(now) },
+        "state": { "type": { "any_": ["SCHEDULED"] } },
+    })
 }
 
 /// Returns the filter for runs that are due by `now`. It is needed because Prefect creates scheduled runs in

@@ -138,6 +138,69 @@ fn a_deploy_excuses_missed_runs_only_at_first_sight() {
     assert_eq!(statuses, [Status::Page, Status::Well]);
 }
 
+/// Returns the lists of a Prefect deployment with this schedule, whose runs succeeded at these minutes.
+fn deployment(schedule: &Value, successes: &[u64]) -> Value {
+    let runs = Vec::from_iter(successes.iter().map(|&due| {
+        json!({
+            "id": due.to_string(), "run_count": 1, "auto_scheduled": true, "created": time(0),
+            "expected_start_time": time(due), "state": {"type": "COMPLETED", "timestamp": time(due + 1)},
+        })
+    }));
+    let schedules = json!([{"active": true, "schedule": schedule}]);
+    let deployment =
+        json!({"id": "1", "name": "prod", "flow_id": "2", "created": time(0), "schedules": schedules});
+    json!({"deployments": [deployment], "flow_runs": runs})
+}
+
+#[test]
+fn an_opaque_schedule_without_a_planned_run_pages_unless_it_may_have_ended() {
+    // `START` is 4 October 2024.
+    let rows = [
+        (json!({"rrule": "FREQ=HOURLY"}), Status::Page),
+        (json!({"rrule": "FREQ=HOURLY;UNTIL=20300101T000000Z"}), Status::Page),
+        (json!({"cron": "0 * * * * 0"}), Status::Page),
+        (json!({"cron": "0 * 1-7 * 5", "day_or": false}), Status::Page),
+        (json!({"rrule": "FREQ=HOURLY;UNTIL=20241004T030000Z"}), Status::Well),
+        (json!({"rrule": "freq=hourly;count=3"}), Status::Well),
+        (json!({"rrule": "RDATE:20241004T010000,20241004T020000,20241004T030000"}), Status::Well),
+    ];
+    for (schedule, expected) in rows {
+        assert_eq!(status(&deployment(&schedule, &[60, 120, 180]), 600), expected, "{schedule}");
+    }
+    let new = deployment(&json!({"rrule": "FREQ=HOURLY"}), &[]);
+    assert_eq!(records(&new, 1).next_due, Some(at(24 * 60)));
+}
+
+#[test]
+fn an_opaque_schedule_owes_nothing_if_the_scheduler_has_worked_since_its_last_run() {
+    let lists = deployment(&json!({"rrule": "FREQ=HOURLY;BYYEARDAY=278;BYHOUR=1,2,3"}), &[60, 120, 180]);
+    for (seen, next_due) in [(179, Some(at(240))), (181, None)] {
+        let (mut definition, mut records) = translate_lists(lists.to_string().as_bytes(), at(600)).remove(0);
+        definition.opaque_schedules[0].scheduler_seen_at = Some(at(seen));
+        definition.describe(&mut records, None, at(600));
+        assert_eq!(records.next_due, next_due, "seen at minute {seen}");
+    }
+}
+
+#[test]
+fn a_rare_schedule_owes_no_time_that_prefect_computes_differently() {
+    const DAY: u64 = 24 * 60;
+    // The first Mondays of 2025 and 2026.
+    let mondays = deployment(&json!({"cron": "0 0 1-7 1 1", "day_or": false}), &[94 * DAY, 458 * DAY]);
+    assert_eq!(status(&mondays, 500 * DAY), Status::Well);
+    // The anchor is in winter, so the run in summer is an hour earlier in UTC.
+    let interval =
+        json!({"interval": 182 * 86_400, "anchor_date": time(94 * DAY), "timezone": "America/New_York"});
+    let half_yearly = deployment(&interval, &[94 * DAY, 276 * DAY - 60]);
+    assert_eq!(records(&half_yearly, 280 * DAY).next_due, Some(at(458 * DAY - 60)));
+}
+
+#[test]
+fn an_interval_is_due_before_its_anchor() {
+    let lists = deployment(&json!({"interval": 3_600, "anchor_date": time(60_000)}), &[60, 120]);
+    assert_eq!(records(&lists, 600).next_due, Some(at(180)));
+}
+
 #[test]
 fn a_schedule_owes_a_time_that_it_named_and_then_passed_over() {
     let list = |next, minute| {

@@ -340,6 +340,16 @@ class Records(PrefectTest):
         self.sql("UPDATE deployment SET created = ?", format_time(time.time() - 20 * DAY))
         self.assert_statuses(over="well", yearly="well")
 
+    def test_a_schedule_out_of_season_is_well_while_the_scheduler_plans_other_runs(self):
+        month = (datetime.now(UTC).month + 5) % 12 + 1
+        self.deploy("rrule", age=DAY, schedules=[{"schedule": {"rrule": f"FREQ=HOURLY;BYMONTH={month}"}}])
+        cron = {"cron": f"0 * 1-7 {month} 1", "day_or": False}
+        self.deploy("cron", age=DAY, schedules=[{"schedule": cron}])
+        self.sql("UPDATE deployment_schedule SET updated = created")
+        self.deploy("other")
+        wait_until(lambda: self.sql("SELECT 1 FROM flow_run WHERE state_type = 'SCHEDULED'"), "planned runs")
+        self.assert_statuses(rrule="well", cron="well", other="well")
+
     def test_a_resume_before_the_first_read_owes_nothing(self):
         self.deploy("resumed", age=3 * DAY + 300, paused=True)
         self.lab.set_paused("resumed", False)
@@ -461,6 +471,16 @@ class Settings(PrefectTest):
             for name, pipeline in harness.poll(probe).items():
                 self.assertEqual((pipeline["status"], len(pipeline["records"]["runs"])), ("well", 8), name)
 
+    def test_a_page_limit_that_is_lowered_under_a_watcher(self):
+        names = [f"flow-{index}" for index in range(5)]
+        for name in names:
+            self.deploy(name, BROKEN)
+        with harness.follow(self.flags) as probe:
+            harness.poll(probe)
+            self.restart(API_DEFAULT_LIMIT="3")
+            statuses = [pipeline["status"] for pipeline in harness.poll(probe).values()]
+        self.assertEqual(statuses, ["page"] * len(names))
+
     def test_csrf_tokens_that_expire_and_a_password(self):
         self.restart(
             CSRF_PROTECTION_ENABLED="true", CSRF_TOKEN_EXPIRATION="PT20S", API_AUTH_STRING="ada:pass"
@@ -514,10 +534,11 @@ class Settings(PrefectTest):
         self.deploy(
             "cron", age=age, schedules=[{"schedule": {"cron": "0 * * * *", "timezone": "Asia/Tokyo"}}]
         )
+        self.deploy("rrule", age=age, schedules=[{"schedule": {"rrule": "FREQ=HOURLY"}}])
+        self.deploy("seconds", age=age, schedules=[{"schedule": {"cron": "0 * * * * 0"}}])
         for table in ("deployment", "deployment_schedule"):
             self.sql(f"UPDATE {table} SET updated = created")
-        result = harness.scan(self.flags)
-        self.assertEqual(result.summary["status"], "page", result)
+        self.assert_statuses(interval="page", cron="page", rrule="page", seconds="page")
 
     def test_a_failing_query_is_never_well(self):
         self.deploy("orders")

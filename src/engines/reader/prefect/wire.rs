@@ -4,11 +4,13 @@
 
 use serde::Deserialize;
 
+use super::DAY;
 use crate::{
     facts::bounded_text,
     reader::{
         Definition, DueTimes, Retention, bounded_labels,
-        time::{Time, from_seconds},
+        opaque_schedule::OpaqueSchedule,
+        time::{Time, from_seconds, from_timestamp},
         timetable::{RepeatedHour, Timetable},
     },
 };
@@ -45,6 +47,8 @@ struct DeploymentSchedule {
 #[derive(Debug, Deserialize)]
 struct Schedule {
     cron: Option<String>,
+    /// Whether a day must match only one of the cron expression's two day fields, as is usual.
+    day_or: Option<bool>,
     /// In seconds.
     interval: Option<f64>,
     anchor_date: Option<Time>,
@@ -106,6 +110,14 @@ impl Deployment {
         let descriptions = Vec::from_iter(self.schedules.iter().map(|schedule| schedule.schedule.describe()));
         let created = self.created.map(|time| time.0);
         let changed = active.iter().filter_map(|schedule| schedule.updated).map(|time| time.0);
+        let mut timetables = Vec::new();
+        let mut opaque_schedules = Vec::new();
+        for DeploymentSchedule { schedule, .. } in &active {
+            match schedule.to_timetable() {
+                Some(timetable) => timetables.push(timetable),
+                None => opaque_schedules.push(schedule.to_opaque()),
+            }
+        }
         Definition {
             labels: Labels {
                 name: bounded_text(&format!("{flow}/{}", self.name)),
@@ -118,10 +130,11 @@ impl Deployment {
             retention: Retention::Days,
             created,
             due_times: DueTimes::SinceLastRun {
-                timetables: active.iter().filter_map(|schedule| schedule.schedule.to_timetable()).collect(),
+                timetables,
                 // Nothing was missed before the deployment existed, or before a schedule last changed.
                 after: changed.chain(created).max().unwrap_or_default(),
             },
+            opaque_schedules,
             id: self.id,
             ..Definition::default()
         }
@@ -134,13 +147,51 @@ impl Schedule {
         self.cron.clone().or(interval).or(self.rrule.clone()).unwrap_or_default()
     }
 
-    /// The result need not be exact, because the reader asks for the next run before it reports one as missed.
+    /// Returns `None` unless quorate computes the same due times as Prefect. A planned run cannot correct a wrong
+    /// time if the next run is more than 100 days away.
     fn to_timetable(&self) -> Option<Timetable> {
         if let Some(expression) = &self.cron {
+            if self.day_or == Some(false) && restricts_both_day_fields(expression) {
+                return None;
+            }
             return Timetable::cron(expression, self.timezone.as_deref(), RepeatedHour::RunsOnce);
         }
-        Some(Timetable::Interval { anchor: self.anchor_date?.0, every: to_duration(self.interval?) })
+        let every = to_duration(self.interval?);
+        // Prefect counts whole days on the local calendar, so daylight saving time moves such an interval.
+        if every >= DAY && self.timezone.as_deref().is_some_and(|zone| zone != "UTC") {
+            return None;
+        }
+        // Prefect also runs before the anchor, which only sets the phase.
+        let anchor = UnixMillis::new(self.anchor_date?.0.as_millis().checked_rem(every.as_millis())?);
+        Some(Timetable::Interval { anchor, every })
     }
+
+    fn to_opaque(&self) -> OpaqueSchedule {
+        OpaqueSchedule {
+            period: self.interval.map(to_duration),
+            may_end_from: self.rrule.as_deref().and_then(find_earliest_end),
+            scheduler_seen_at: None,
+        }
+    }
+}
+
+fn restricts_both_day_fields(cron: &str) -> bool {
+    let fields = Vec::from_iter(cron.split_whitespace());
+    matches!(fields[..], [_, _, days, _, weekdays, ..] if days != "*" && weekdays != "*")
+}
+
+/// Returns the time from which a recurrence rule may have ended, or `None` if it has no end.
+fn find_earliest_end(rrule: &str) -> Option<UnixMillis> {
+    let rrule = rrule.to_ascii_uppercase();
+    // Only an evaluation would show when a number of runs, or a list of dates, is used up.
+    if rrule.contains("COUNT=") || !rrule.contains("FREQ=") {
+        return Some(UnixMillis::ZERO);
+    }
+    let (_, until) = rrule.split_once("UNTIL=")?;
+    let date = format!("{}-{}-{}", until.get(..4)?, until.get(4..6)?, until.get(6..8)?);
+    let midnight = from_timestamp(format!("{date}T00:00:00Z").parse().ok()?);
+    // The day before that date is early enough in every time zone.
+    Some(midnight.minus(DAY))
 }
 
 fn to_duration(seconds: f64) -> Millis {
@@ -148,6 +199,11 @@ fn to_duration(seconds: f64) -> Millis {
 }
 
 impl FlowRun {
+    /// Returns when the scheduler created this run, if it did.
+    pub(super) fn planned_at(&self) -> Option<UnixMillis> {
+        self.auto_scheduled.then_some(self.created.0)
+    }
+
     /// Returns the scheduled time, or the start of a run that a person has started early.
     fn due(&self) -> UnixMillis {
         let scheduled = self.expected_start_time.unwrap_or(self.created).0;

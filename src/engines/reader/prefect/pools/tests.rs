@@ -9,13 +9,11 @@ use super::{Backlog, PrefectReader, to_rfc_3339};
 use crate::{
     Login,
     connection::{Connection, StoredCredentials, Transport},
-    reader::Purpose,
+    reader::{Purpose, prefect::PAGE_SIZE},
     testing::{LIMITS, serve},
 };
 use quorate_runtime::clock::wall_clock;
 use quorate_types::Millis;
-
-const PAGE: usize = 20;
 
 fn ago(seconds: u64) -> String {
     to_rfc_3339(wall_clock().minus(Millis::from_secs(seconds)))
@@ -60,7 +58,7 @@ async fn read_backlog(runs: Vec<Value>) -> Option<Backlog> {
     read_pool(runs, vec![queue("q", None)], vec![deployment("a", "q", None)], late("q", "a", 1)).await
 }
 
-/// Reads a pool of three slots from a server whose pages have [`PAGE`] items.
+/// Reads a pool of three slots from a server whose pages have [`PAGE_SIZE`] items.
 async fn read_pool(
     runs: Vec<Value>,
     queues: Vec<Value>,
@@ -81,7 +79,7 @@ async fn read_pool(
         } else if filter["end_time"].is_object() {
             Json(ended)
         } else {
-            Json(late.into_iter().filter(is_selected).take(PAGE).collect())
+            Json(late.into_iter().filter(is_selected).take(PAGE_SIZE).collect())
         }
     };
     let list = |items: Vec<Value>| {
@@ -167,7 +165,7 @@ async fn a_page_of_held_runs_hides_no_backlog() {
         (queue("old", None), full_deployment, Some(2)),
     ] {
         let deployments = vec![held, deployment("b", "q", None)];
-        let late = [late("old", "a", PAGE + 1), late("q", "b", 2)].concat();
+        let late = [late("old", "a", PAGE_SIZE + 1), late("q", "b", 2)].concat();
         let read = read_pool(just_ended(), vec![old_queue, queue("q", other_limit)], deployments, late);
         assert_eq!(read.await, moving(2));
     }
