@@ -60,6 +60,8 @@ pub enum Trigger {
     Event,
     /// Another pipeline.
     Pipeline,
+    /// A person or another pipeline, for a scheduled time. The engine creates no run of its own for that time.
+    Substitute,
     /// A person or a script, also through a backfill.
     Manual,
 }
@@ -117,6 +119,12 @@ impl Run {
     #[must_use]
     pub fn is_automatic(&self) -> bool {
         self.trigger != Trigger::Manual
+    }
+
+    /// Returns whether the pipeline's own schedule or event started the run.
+    #[must_use]
+    pub const fn is_self_started(&self) -> bool {
+        matches!(self.trigger, Trigger::Schedule | Trigger::Event)
     }
 
     /// Returns since when the run could have been running. Some engines queue a run before it is due.

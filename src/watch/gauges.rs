@@ -7,7 +7,7 @@ use quorate_engines::{
     facts::PoolLoad,
     reader::{PipelineGauge, PoolGauge},
 };
-use quorate_pipelines::{Run, Status, Trigger, Verdict, count_gaps};
+use quorate_pipelines::{Run, Status, Verdict, count_gaps};
 use quorate_types::{Millis, UnixMillis};
 
 /// The number of a pipeline's periods for which a failure is evidence about its next run.
@@ -84,8 +84,8 @@ pub fn gauge_names() -> impl Iterator<Item = String> {
 /// Returns whether a pipeline's newest failure is a reason to act now: it is recent, and later than `resumed_at`.
 fn has_fresh_failure(entry: &Entry, verdict: &Verdict, resumed_at: UnixMillis, now: UnixMillis) -> bool {
     let recent_time = verdict.norms.period.times(RECENT_PERIODS).max(MIN_RECENT_TIME);
-    // The count of attempts excludes the runs that another pipeline started.
-    let attempts = entry.records.runs.automatic().filter(|run| run.trigger != Trigger::Pipeline);
+    // Only these runs count as attempts.
+    let attempts = entry.records.runs.iter().filter(|run| run.is_self_started());
     let newest_failure = attempts.filter_map(Run::failed_at).max();
     newest_failure.is_some_and(|ended| ended > resumed_at && now.since(ended) <= recent_time)
 }

@@ -6,6 +6,7 @@ mod causes;
 mod dag;
 mod history;
 mod import_errors;
+mod logical_dates;
 mod logs;
 mod pools;
 mod schedule;
@@ -17,7 +18,7 @@ pub use wire::is_automatic_run;
 use std::{
     collections::BTreeMap,
     num::NonZeroU16,
-    sync::{Arc, Mutex},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
 
@@ -25,6 +26,7 @@ use futures_util::{TryFutureExt as _, future::LocalBoxFuture};
 use serde::{Deserialize, Serialize, de::IgnoredAny};
 
 use self::dag::to_listing;
+use self::logical_dates::LogicalDates;
 use self::wire::{
     DAG_PROCESSOR, DagRun, DagVersion, Health, ImportError, Jobs, ListedDag, SCHEDULER, TRIGGERER,
 };
@@ -52,6 +54,7 @@ pub struct AirflowReader {
     api: AirflowApi,
     /// The DAGs that were flagged with an import error that no longer exists, and when each was last parsed.
     outdated_flags: Arc<Mutex<BTreeMap<String, Option<Time>>>>,
+    logical_dates: Arc<Mutex<LogicalDates>>,
 }
 
 impl Reader for AirflowReader {
@@ -74,16 +77,24 @@ impl Reader for AirflowReader {
     fn read_open_runs(&self, now: UnixMillis) -> Read<'_, Option<RunsByPipeline>> {
         // Fix the end of the range: new runs that join the list would hide from paging that others have left.
         let until = format!("{}_lte={}", self.sort_field(), query_time(now));
-        Box::pin(self.list_runs_of_all(format!("{OPEN_STATES}&{until}")).map_ok(Some))
+        Box::pin(self.list_runs_of_all(format!("{OPEN_STATES}&{until}"), now).map_ok(Some))
     }
 
-    fn read_newest_runs<'a>(&'a self, ids: &'a [&'a str], _: UnixMillis) -> Read<'a, NewestRuns> {
-        Box::pin(self.list_newest_runs(ids))
+    fn read_newest_runs<'a>(&'a self, ids: &'a [&'a str], now: UnixMillis) -> Read<'a, NewestRuns> {
+        Box::pin(self.list_newest_runs(ids, now))
     }
 
-    fn read_changes<'a>(&'a self, _: &'a [Known<'a>], since: UnixMillis, _: UnixMillis) -> Read<'a, Changes> {
-        let changed = self.list_runs_of_all(format!("updated_at_gte={}", query_time(since)));
-        Box::pin(changed.map_ok(|runs| Changes { runs, stale: Vec::new() }))
+    fn read_changes<'a>(
+        &'a self,
+        known: &'a [Known<'a>],
+        since: UnixMillis,
+        now: UnixMillis,
+    ) -> Read<'a, Changes> {
+        let changed = self.list_runs_of_all(format!("updated_at_gte={}", query_time(since)), now);
+        let dates = self.logical_dates();
+        let stale = known.iter().filter(|dag| dates.may_have_new_substitute(dag, since, now));
+        let stale = stale.map(|dag| dag.pipeline.id.clone()).collect();
+        Box::pin(changed.map_ok(|runs| Changes { runs, stale }))
     }
 
     fn read_history<'a>(
@@ -129,7 +140,11 @@ impl Reader for AirflowReader {
 impl AirflowReader {
     #[must_use]
     pub fn new(api: AirflowApi) -> Self {
-        Self { api, outdated_flags: Arc::default() }
+        Self { api, outdated_flags: Arc::default(), logical_dates: Arc::default() }
+    }
+
+    fn logical_dates(&self) -> MutexGuard<'_, LogicalDates> {
+        self.logical_dates.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns the state of each component that this Airflow has.
@@ -184,6 +199,7 @@ impl AirflowReader {
         let mut dags = Vec::from_iter(dags.into_values());
         let errors = self.list_import_errors().await;
         self.clear_outdated_flags(&mut dags, errors.as_deref().ok());
+        self.logical_dates().record(&dags, now);
         Ok(to_listing(dags, errors, now))
     }
 
@@ -192,15 +208,19 @@ impl AirflowReader {
     }
 
     /// Lists the runs of all DAGs that match `filter`, which is a URL query.
-    async fn list_runs_of_all(&self, filter: String) -> Result<RunsByPipeline, RequestError> {
+    async fn list_runs_of_all(
+        &self,
+        filter: String,
+        now: UnixMillis,
+    ) -> Result<RunsByPipeline, RequestError> {
         let list = format!("{}/dags/~/dagRuns?order_by=id&{filter}", self.base());
         let api = self.api.with_timeout(SIDE_QUERY_TIMEOUT);
         let runs = api.list(&list, |run: &DagRun| (run.dag_id.clone(), run.dag_run_id.clone())).await?;
-        Ok(group_by_dag(runs.into_values()))
+        Ok(self.logical_dates().group_by_dag(runs.into_values(), now))
     }
 
     /// Reads one page of the newest runs of these DAGs together.
-    async fn list_newest_runs(&self, dag_ids: &[&str]) -> Result<NewestRuns, RequestError> {
+    async fn list_newest_runs(&self, dag_ids: &[&str], now: UnixMillis) -> Result<NewestRuns, RequestError> {
         #[derive(Serialize)]
         struct Filter<'a> {
             dag_ids: &'a [&'a str],
@@ -211,7 +231,8 @@ impl AirflowReader {
         let filter = Filter { dag_ids, order_by: format!("-{}", self.sort_field()), page_limit: PAGE_SIZE };
         let request = Request::post(format!("{}/dags/~/dagRuns/list", self.base()), &filter);
         let Page { entries, total_entries } = self.api.read::<Page<DagRun>>(&request).await?;
-        Ok(NewestRuns { is_complete: entries.len() >= total_entries, runs: group_by_dag(entries) })
+        let is_complete = entries.len() >= total_entries;
+        Ok(NewestRuns { is_complete, runs: self.logical_dates().group_by_dag(entries, now) })
     }
 
     /// Returns when Airflow first loaded a DAG. Airflow 2 does not record it.
@@ -250,15 +271,6 @@ fn query_time(time: UnixMillis) -> String {
     percent_encode_value(&Utc(time).to_rfc_3339())
 }
 
-fn group_by_dag(runs: impl IntoIterator<Item = DagRun>) -> RunsByPipeline {
-    let mut by_dag = RunsByPipeline::new();
-    for run in runs {
-        let translated = run.to_run();
-        by_dag.entry(run.dag_id).or_default().push(translated);
-    }
-    by_dag
-}
-
 /// Translates one JSON object that has the fields of several of Airflow's responses. It is for the fuzz target.
 #[doc(hidden)]
 #[must_use]
@@ -275,7 +287,9 @@ pub fn translate_responses(json: &[u8], now: UnixMillis) -> Vec<(Definition, Pip
     drop(serde_json::from_slice(json).map(Health::into_components));
     drop(serde_json::from_slice(json).map(|log: logs::StructuredLog| log.last_error()));
     let Lists { dags, dag_runs, import_errors } = serde_json::from_slice(json).unwrap_or_default();
-    let mut runs = group_by_dag(dag_runs);
+    let mut dates = LogicalDates::default();
+    dates.record(&dags, now);
+    let mut runs = dates.group_by_dag(dag_runs, now);
     let translate = |dag: Definition| {
         let mut records =
             Pipeline { runs: runs.remove(&dag.id).unwrap_or_default().into(), ..Pipeline::default() };

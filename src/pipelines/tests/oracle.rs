@@ -95,7 +95,10 @@ fn last<T>(count: usize, items: &[T]) -> &[T] {
 fn runs_and_period(input: &Snapshot) -> (Vec<Entry<'_>>, u64) {
     let recorded = input.pipeline.runs.iter().map(|run| Entry {
         id: Some(&run.id),
-        is_automatic: matches!(run.trigger, Trigger::Schedule | Trigger::Event | Trigger::Pipeline),
+        is_automatic: matches!(
+            run.trigger,
+            Trigger::Schedule | Trigger::Event | Trigger::Pipeline | Trigger::Substitute
+        ),
         due: run.due.as_millis(),
         queued: run.queued.as_millis().max(run.due.as_millis()),
         state: run.state,

@@ -11,7 +11,7 @@ use quorate_engines::{
 };
 use quorate_pipelines::{
     Interval, InvalidTag, Override, Pause, Pipeline, Reason, Run, RunState, SentNotice, Settings, Status,
-    Trigger, Verdict, is_certainly_well, judge, replay,
+    Verdict, is_certainly_well, judge, replay,
 };
 use quorate_types::{Millis, UnixMillis};
 
@@ -418,9 +418,8 @@ impl Entry {
 /// fails at once. The poll at 10:01 notices the resume. The rule treats a resume as a repair of earlier
 /// failures, so the pause must end at 10:00:15 and not at 10:01.
 fn date_resume(records: &mut Pipeline, seen_paused: UnixMillis) {
-    let started_by_engine = records.runs.iter().filter(|run| {
-        matches!(run.trigger, Trigger::Schedule | Trigger::Event) && run.state != RunState::Missed
-    });
+    let started_by_engine =
+        records.runs.iter().filter(|run| run.is_self_started() && run.state != RunState::Missed);
     let start_times = started_by_engine.map(|run| run.queued.max(run.due));
     let Some(first_start) = start_times.filter(|start| *start > seen_paused).min() else { return };
     for pause in records.pauses.iter_mut().filter(|pause| pause.during.start <= seen_paused) {

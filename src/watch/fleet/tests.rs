@@ -105,6 +105,24 @@ fn status(memory: &FleetMemory, response: &Value, minute: u64) -> Status {
 }
 
 #[test]
+fn a_manual_run_with_the_next_logical_date_is_judged_as_the_scheduled_run() {
+    let next = json!({"next_dagrun_logical_date": time(NOW), "next_dagrun_run_after": time(NOW + 60)});
+    for (case, state, date, minute, expected) in [
+        ("it succeeded", "success", NOW, NOW + 115, Status::Well),
+        ("it failed", "failed", NOW, NOW + 61, Status::Warning),
+        ("it has another date", "success", NOW + 5, NOW + 115, Status::Warning),
+        ("Airflow never moves on", "success", NOW, NOW + 200, Status::Page),
+    ] {
+        let mut response = dag("etl", &next, "ssss", NOW);
+        response["dag_runs"].as_array_mut().unwrap().push(json!({
+            "dag_id": "etl", "dag_run_id": "early", "run_type": "manual", "state": state,
+            "logical_date": time(date), "run_after": time(NOW + 10), "end_date": time(NOW + 12),
+        }));
+        assert_eq!(status(&FleetMemory::default(), &response, minute), expected, "{case}");
+    }
+}
+
+#[test]
 fn a_draining_dag_counts_as_paused() {
     for (state, expected) in [("active", Status::Page), ("draining", Status::Well)] {
         let overdue =

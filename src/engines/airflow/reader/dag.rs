@@ -5,7 +5,7 @@
 use std::{collections::BTreeMap, num::NonZeroU16};
 
 use super::{
-    schedule::{KnownDueTimes, first_due_after, format_interval},
+    schedule::{KnownDueTimes, first_due_after, first_due_after_next, format_interval},
     wire::{ImportError, ListedDag},
 };
 use crate::{
@@ -14,13 +14,15 @@ use crate::{
     facts::{LoadError, bounded_text},
     reader::{Definition, DueTimes, Listing, bounded_labels, time::Time},
 };
-use quorate_pipelines::{Labels, Pipeline, Run};
+use quorate_pipelines::{Labels, Pipeline, Run, Trigger};
 use quorate_types::{Millis, UnixMillis};
 
 /// The longest time between the stored parse times of two successive DAGs of one parse. Airflow parses a file every 30 s.
 const SAME_PARSE: Millis = Millis::from_secs(10);
 /// How long a DAG that Airflow has stopped loading is still named.
 const RECENTLY_LOADED: Millis = Millis::from_secs(30 * 86_400);
+/// The time between two runs of an unreadable timetable that has had fewer than two.
+const DEFAULT_GAP: Millis = Millis::from_secs(86_400);
 /// The summaries of the timetables that never start a run.
 const NO_SCHEDULE: [&str; 2] = ["None", "PartitionedAtRuntime"];
 
@@ -122,6 +124,7 @@ fn to_load_error(error: &ImportError) -> LoadError {
 
 /// Translates a listed DAG. The schedule is `timetable_summary` in Airflow 3, and `schedule_interval` in 2.
 fn to_definition(listed: ListedDag, load_error: Option<LoadError>) -> Definition {
+    let next_run = listed.next_run();
     let interval = listed.schedule_interval.map(|interval| {
         interval
             .value
@@ -130,8 +133,6 @@ fn to_definition(listed: ListedDag, load_error: Option<LoadError>) -> Definition
     let schedule =
         listed.timetable_summary.or(interval).filter(|summary| !NO_SCHEDULE.contains(&summary.as_str()));
     let failure_limit = listed.max_consecutive_failed_dag_runs.and_then(|limit| u16::try_from(limit).ok());
-    // Some versions erase `next_dagrun_run_after` while `max_active_runs` runs are open.
-    let next_run = listed.next_dagrun_run_after.or(listed.next_dagrun_data_interval_end);
     Definition {
         labels: Labels {
             name: bounded_text(&listed.dag_id),
@@ -144,14 +145,14 @@ fn to_definition(listed: ListedDag, load_error: Option<LoadError>) -> Definition
         load_error,
         max_active_runs: listed.max_active_runs.and_then(|limit| limit.try_into().ok()),
         failure_limit: failure_limit.and_then(NonZeroU16::new),
-        due_times: next_run.map_or(DueTimes::Unknown, |time| DueTimes::Moving(time.0)),
+        due_times: next_run.map_or(DueTimes::Unknown, DueTimes::Moving),
         ..Definition::default()
     }
 }
 
 /// Returns when the DAG's next run is, or was, due. That is `next_run`, which Airflow reports, unless Airflow
-/// has skipped an earlier due time without creating a run. `last_due` is the due time of the newest scheduled
-/// run, and `records.next_due` is the result of the previous poll.
+/// has skipped an earlier due time without creating a run, or `next_run` has a substitute. `last_due` is the due
+/// time of the newest scheduled run, and `records.next_due` is the result of the previous poll.
 pub(crate) fn find_next_due(
     dag: &Definition,
     records: &Pipeline,
@@ -159,6 +160,15 @@ pub(crate) fn find_next_due(
     next_run: UnixMillis,
     now: UnixMillis,
 ) -> UnixMillis {
+    let substitute = records.runs.iter().rfind(|run| run.trigger == Trigger::Substitute).map(|run| run.due);
+    // Airflow 3 can keep reporting a time that has a substitute: until the following time without catch-up, and for
+    // ever with it. The DAG owes the following time in both cases.
+    let next_run = if substitute == Some(next_run) {
+        find_following_time(dag, records, KnownDueTimes { last_run: last_due, next_run })
+    } else {
+        next_run
+    };
+    let last_due = last_due.max(substitute);
     if dag.is_paused {
         return next_run;
     }
@@ -176,6 +186,17 @@ pub(crate) fn find_next_due(
     [missed, skipped].into_iter().flatten().fold(next_run, UnixMillis::min)
 }
 
+/// Returns the due time that follows the known next run. For a timetable whose text cannot be evaluated, it assumes
+/// the longest gap between the scheduled runs, such as a weekend.
+fn find_following_time(dag: &Definition, records: &Pipeline, known: KnownDueTimes) -> UnixMillis {
+    first_due_after_next(dag.schedule.as_deref().unwrap_or_default(), known).unwrap_or_else(|| {
+        let scheduled = Vec::from_iter(records.runs.iter().filter(|run| run.trigger == Trigger::Schedule));
+        let longest_gap =
+            scheduled.array_windows().map(|[earlier, later]| later.due.since(earlier.due)).max();
+        known.next_run.plus(longest_gap.unwrap_or(DEFAULT_GAP))
+    })
+}
+
 /// Returns whether the time `due` has had no scheduled run, and neither a pause nor the DAG's creation came after it.
 /// Keeping such an excused time would hide the later ones, which the rule could only guess from the period.
 fn is_owed(records: &Pipeline, last_due: Option<UnixMillis>, due: UnixMillis) -> bool {
@@ -186,9 +207,6 @@ fn is_owed(records: &Pipeline, last_due: Option<UnixMillis>, due: UnixMillis) ->
 
 /// Returns whether a healthy Airflow could have moved on from `due` to a future time, although no scheduled run has
 /// that due time.
-///
-/// A manual run is no excuse, although Airflow skips a logical date that one has taken. Its records do not show which
-/// date that was, and a date that wrongly counts as missed only warns until the next scheduled run.
 fn may_be_skipped_on_purpose(dag: &Definition, records: &Pipeline, due: UnixMillis) -> bool {
     // In Airflow 2, a run is due at the end of its interval, which a timetable can put before the reported time.
     let has_run = records.runs.iter().any(|run| run.is_automatic() && run.ready_since() >= due);
@@ -267,6 +285,25 @@ mod tests {
         ];
         for (case, runs, rescheduled_at, now, expected) in rows {
             assert_eq!(next_due(with_runs(runs), rescheduled_at, 120, now), Some(at(expected)), "{case}");
+        }
+    }
+
+    #[test]
+    fn the_time_after_a_substitute_is_due_next_whatever_airflow_reports() {
+        let runs = [(Trigger::Schedule, 0, 0), (Trigger::Schedule, 50, 50), (Trigger::Substitute, 60, 55)];
+        for (schedule, reported, now, expected) in [
+            ("0,50 * * * *", 60, 70, 110),
+            ("0,50 * * * *", 110, 70, 110),
+            ("0,50 * * * *", 110, 111, 110),
+            ("0,50 * * * *", 60, 500, 110),
+            ("0:10:00", 60, 65, 70),
+            ("Workdays", 60, 70, 110),
+        ] {
+            let mut records = Pipeline { next_due: Some(at(60)), ..with_runs(&runs) };
+            let due_times = DueTimes::Moving(at(reported));
+            let dag = Definition { due_times, schedule: Some(schedule.to_owned()), ..Definition::default() };
+            dag.describe(&mut records, None, at(now));
+            assert_eq!(records.next_due, Some(at(expected)), "{schedule}: {reported} at {now}");
         }
     }
 

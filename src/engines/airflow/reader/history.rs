@@ -207,7 +207,8 @@ impl Reading<'_> {
     /// Translates the runs that were read, and estimates the queue times that Airflow 2 does not show.
     async fn to_runs(&self, now: UnixMillis) -> Result<Vec<Run>, RequestError> {
         let queue_times = self.find_queue_times(now).await?;
-        let mut runs = Vec::from_iter(self.runs.values().map(DagRun::to_run));
+        let mut runs =
+            Vec::from_iter(self.runs.values().map(|run| self.reader.logical_dates().to_run(run, now)));
         for run in &mut runs {
             run.queued = queue_times.get(&run.id).copied().unwrap_or(run.queued);
         }

@@ -26,19 +26,35 @@ pub(super) struct KnownDueTimes {
 /// Returns the first time after `start` at which `schedule` is due, but no later than the known next run.
 /// Returns `None` for a timetable that is neither a cron expression nor an interval.
 pub(super) fn first_due_after(schedule: &str, known: KnownDueTimes, start: UnixMillis) -> Option<UnixMillis> {
-    let schedule = ASSET_PREFIXES.iter().find_map(|prefix| schedule.strip_prefix(prefix)).unwrap_or(schedule);
+    let schedule = strip_assets(schedule);
     if let Some(interval) = parse_interval(schedule) {
         // Step back from the next run by as many whole intervals as stay after `start`.
         let just_after_start = start.plus(Millis::new(1));
         let intervals = known.next_run.since(just_after_start).as_millis() / interval.as_millis();
         return Some(known.next_run.minus(interval.times(intervals)));
     }
+    Some(first_cron_time_after(schedule, known, start)?.min(known.next_run))
+}
+
+/// Returns the first time after the known next run at which `schedule` is due, under the same conditions.
+pub(super) fn first_due_after_next(schedule: &str, known: KnownDueTimes) -> Option<UnixMillis> {
+    let schedule = strip_assets(schedule);
+    match parse_interval(schedule) {
+        Some(interval) => Some(known.next_run.plus(interval)),
+        None => first_cron_time_after(schedule, known, known.next_run),
+    }
+}
+
+fn strip_assets(schedule: &str) -> &str {
+    ASSET_PREFIXES.iter().find_map(|prefix| schedule.strip_prefix(prefix)).unwrap_or(schedule)
+}
+
+fn first_cron_time_after(schedule: &str, known: KnownDueTimes, start: UnixMillis) -> Option<UnixMillis> {
     let cron = parse_cron(schedule)?;
     // The time zone is unknown. Take the latest result for any plausible one, so that no run counts as missed
     // early.
     let offsets = guess_utc_offsets(&cron, known);
-    let latest = offsets.into_iter().filter_map(|offset| next_due(&cron, offset, start)).max()?;
-    Some(latest.min(known.next_run))
+    offsets.into_iter().filter_map(|offset| next_due(&cron, offset, start)).max()
 }
 
 /// Returns the UTC offsets that the schedule's time zone may have had at its last run. If that run is unknown

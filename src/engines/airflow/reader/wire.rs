@@ -32,9 +32,11 @@ pub(super) struct ListedDag {
     pub(super) schedule_interval: Option<ScheduleInterval>,
     pub(super) max_active_runs: Option<i64>,
     pub(super) max_consecutive_failed_dag_runs: Option<i64>,
+    #[serde(alias = "next_dagrun")]
+    pub(super) next_dagrun_logical_date: Option<Time>,
     #[serde(alias = "next_dagrun_create_after")]
-    pub(super) next_dagrun_run_after: Option<Time>,
-    pub(super) next_dagrun_data_interval_end: Option<Time>,
+    next_dagrun_run_after: Option<Time>,
+    next_dagrun_data_interval_end: Option<Time>,
 }
 
 #[derive(Clone, Debug, Deserialize)]
@@ -59,7 +61,7 @@ pub(super) struct DagRun {
     state: Option<String>,
     /// Only in Airflow 3.
     run_after: Option<Time>,
-    logical_date: Option<Time>,
+    pub(super) logical_date: Option<Time>,
     data_interval_end: Option<Time>,
     /// Only in Airflow 3.
     queued_at: Option<Time>,
@@ -131,6 +133,14 @@ struct ComponentHealth {
         alias = "latest_triggerer_heartbeat"
     )]
     heartbeat: Option<Time>,
+}
+
+impl ListedDag {
+    /// Returns the due time of the next run.
+    pub(super) fn next_run(&self) -> Option<UnixMillis> {
+        // Some versions erase `next_dagrun_run_after` while `max_active_runs` runs are open.
+        self.next_dagrun_run_after.or(self.next_dagrun_data_interval_end).map(|time| time.0)
+    }
 }
 
 impl DagRun {
