@@ -25,6 +25,9 @@ pub struct ServedPattern {
     pub max_members: u32,
     /// The IDs of the agent keys that are bound to it.
     pub agents: Vec<KeyId>,
+    /// Whether pools that have the same name in Airflow's metrics may join, because no policy reads that name.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub allows_shared_metric_names: bool,
 }
 
 /// One page of the members of all patterns.

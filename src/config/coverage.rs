@@ -12,9 +12,11 @@ use std::{
 
 use quorate_documents::{
     genesis::{Genesis, Template, format_truncated_names},
+    observation::AttributeValue,
+    pattern::{Pattern, own_name},
     policy::{ActionKind, Policy, PolicyMode, Selector, matches_glob},
 };
-use quorate_types::{SourceId, TargetId};
+use quorate_types::{SourceId, TargetId, matches_wildcards};
 
 /// The minimum number of targets that a policy template must newly cover to cause a warning about its growth.
 /// The template must also cover at least twice as many targets as before. Smaller additions need no warning,
@@ -174,6 +176,21 @@ fn covered_targets<'a>(genesis: &'a Genesis, name: &str) -> BTreeSet<&'a TargetI
     }
 }
 
+/// Returns whether two members of a pattern may have the same name in the metrics that their engine pushes, because
+/// no template could confuse them. Only the watcher's gauges are known to have a pool's exact name.
+#[must_use]
+pub fn allows_shared_metric_names(genesis: &Genesis, pattern: &Pattern) -> bool {
+    let exact_name = AttributeValue::Text("{target.pool}".to_owned());
+    let is_exact = |selector: &Selector| {
+        selector.name.starts_with("quorate_pool_") && selector.attributes.get("pool") == Some(&exact_name)
+    };
+    let policies = genesis.templates().iter().map(|template| &template.policy);
+    policies
+        .filter(|policy| policy.for_each.as_ref().is_some_and(|each| pattern.may_overlap(&each.target)))
+        .flat_map(Policy::selectors)
+        .all(|selector| !selector.has_placeholder() || is_exact(selector))
+}
+
 /// Returns warnings about likely mistakes in a template.
 fn template_warnings(template: &Template, genesis: &Genesis) -> Vec<String> {
     let Some(each) = &template.policy.for_each else { return Vec::new() };
@@ -190,13 +207,18 @@ fn template_warnings(template: &Template, genesis: &Genesis) -> Vec<String> {
         warnings.push(format!("policy {name} has no instances and does nothing: {why}"));
     }
 
-    let excludes_nothing = |exception: &&String| match TargetId::new(*exception) {
-        // A valid ID has no wildcard, so a lookup is enough.
-        Ok(id) => !matched.contains(&id),
-        Err(_) => !matched.iter().any(|id| matches_glob(exception, id)),
+    // A veto protects a target that matches only by its own name.
+    let own_names = Vec::from_iter(matched.iter().filter_map(|id| own_name(genesis.target(id)?)));
+    let excludes_nothing = |exception: &&String| {
+        let matches_id = match TargetId::new(*exception) {
+            // A valid ID has no wildcard, so a lookup is enough.
+            Ok(id) => matched.contains(&id),
+            Err(_) => matched.iter().any(|id| matches_glob(exception, id)),
+        };
+        !matches_id && !own_names.iter().any(|name| matches_wildcards(exception, name))
     };
     let unused_exceptions = format_truncated_names(
-        each.except.iter().filter(excludes_nothing).filter(|glob| !may_get_members(glob)),
+        each.except.iter().filter(|glob| !may_get_members(glob)).filter(excludes_nothing),
     );
     if !unused_exceptions.is_empty() {
         warnings.push(format!(

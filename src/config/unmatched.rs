@@ -2,9 +2,13 @@
 //!
 //! Invariant: an entry that may name an unknown object is reported only if it is another spelling of a known one.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_documents::{genesis::Genesis, pattern::object_target_id, policy::matches_glob};
+use quorate_documents::{
+    genesis::Genesis,
+    pattern::{object_target_id, own_name},
+    policy::{Target, matches_glob},
+};
 use quorate_runtime::config_file::closest_name;
 use quorate_types::{TargetId, matches_wildcards};
 
@@ -17,8 +21,8 @@ pub enum KnownObjects<'a> {
     None,
     /// The genesis has the patterns' members.
     Members,
-    /// The engine has listed these, including those that a pattern leaves out.
-    Listed(&'a BTreeSet<TargetId>),
+    /// The engine has listed these, including those that a pattern leaves out. Each has its own name.
+    Listed(&'a BTreeMap<TargetId, String>),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -33,8 +37,10 @@ pub struct UnmatchedName {
 #[must_use]
 pub fn find_unmatched_names(genesis: &Genesis, known: KnownObjects<'_>) -> Vec<UnmatchedName> {
     let mut objects = BTreeSet::from_iter(genesis.present_targets().map(|(_, target)| &target.id));
+    let mut own_names = Vec::from_iter(genesis.present_targets().filter_map(|(_, target)| own_name(target)));
     if let KnownObjects::Listed(listed) = known {
-        objects.extend(listed);
+        objects.extend(listed.keys());
+        own_names.extend(listed.values().cloned());
     }
     // An entry is a name or glob in an `except` or `freezes` list. If it overlaps a pattern, it may name a
     // member, which the file does not list.
@@ -44,7 +50,10 @@ pub fn find_unmatched_names(genesis: &Genesis, known: KnownObjects<'_>) -> Vec<U
     let are_all_targets_known = |entry: &str| are_members_known || !may_be_member(entry);
     let mut found = Vec::new();
     let mut report_if_unmatched = |location: String, entry: &str, noun: &str, are_all_known: bool| {
-        found.extend(describe_if_unmatched(&location, entry, noun, &objects, are_all_known));
+        // A veto protects an object that matches only by its own name.
+        if !own_names.iter().any(|name| matches_wildcards(entry, name)) {
+            found.extend(describe_if_unmatched(&location, entry, noun, &objects, are_all_known));
+        }
     };
 
     for pattern in genesis.patterns() {
@@ -101,15 +110,20 @@ fn describe_if_unmatched(
     if objects.iter().any(|id| matches_glob(entry, id)) {
         return None;
     }
-    let near = if are_all_known {
-        nearest_target(entry, objects)
+    let (problem, near) = if are_all_known {
+        (format!("matches no {noun}"), nearest_target(entry, objects))
     } else {
         // An apparent typo may name an unknown object, so report only another spelling of a known one.
-        Some(other_spelling(entry, objects)?)
+        ("does not cover a target with a similar name".to_owned(), Some(other_spelling(entry, objects)?))
     };
     let advice = near.map_or_else(String::new, |near| format!("; did you mean {near}?"));
-    let text = format!("{location} {entry:?} matches no {noun}{advice}");
+    let text = format!("{location} {entry:?} {problem}{advice}");
     Some(UnmatchedName { text, is_near: near.is_some() })
+}
+
+/// Returns whether an exception or a freeze matches a target's ID or, through a veto, its own name.
+pub(crate) fn protects(entry: &str, target: &Target) -> bool {
+    matches_glob(entry, &target.id) || own_name(target).is_some_and(|name| matches_wildcards(entry, &name))
 }
 
 /// Returns the object that is most like a name that matches none.
@@ -163,29 +177,50 @@ fn simplify(name: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::{BTreeSet, KnownObjects, find_unmatched_names, object_target_id};
+    use super::{BTreeMap, KnownObjects, find_unmatched_names, object_target_id};
     use crate::PolicyFile;
+    use quorate_documents::plan::DesiredState;
+
+    fn file_with_exception(entry: &str) -> PolicyFile {
+        let text = format!(
+            "[[pattern]]\ntarget = 'airflow/pool/*'\nexcept = ['airflow/pool/{entry}']\n\
+             pool = {{ min = 1, max = 9, max_step = 1, ceiling = 9 }}\n\
+             cooldown = '1m'\nplans_per_hour = 1\nmax_members = 9\nmax_changing = 1"
+        );
+        PolicyFile::parse("policy.toml", &text).expect("it is valid")
+    }
+
+    #[test]
+    fn an_exception_that_may_work_is_not_said_to_match_nothing() {
+        let report = |entry: &str, pool: &str| {
+            let file = file_with_exception(entry);
+            let genesis = file.placeholder_genesis();
+            let member = genesis.patterns()[0].member(&[pool.to_owned()], DesiredState::Slots { slots: 2 });
+            let genesis = genesis.with_targets(vec![member.expect("it fits")]).expect("it fits");
+            find_unmatched_names(&genesis, KnownObjects::Members).pop().map(|found| found.text)
+        };
+        assert_eq!(report("*_frozen", "größe_frozen"), None);
+        let text = report("Billing", "billing").expect("it may be a typo");
+        assert!(text.ends_with("a similar name; did you mean airflow/pool/billing?"), "{text}");
+    }
 
     #[test]
     fn an_exception_that_protects_nothing_is_reported_with_the_nearest_object() {
-        let pools = ["warehouse db", "extract_1", "extract_2"];
-        let listed = BTreeSet::from(pools.map(|name| object_target_id("airflow/pool", &[name.to_owned()])));
+        let pools = ["warehouse db", "extract_1", "extract_2", "größe_frozen"];
+        let listed = BTreeMap::from(pools.map(|name| {
+            (object_target_id("airflow/pool", &[name.to_owned()]), format!("airflow/pool/{name}"))
+        }));
         for (entry, expected) in [
             ("warehouse db", None),
-            ("warehouse d*", None),
-            ("* db", None),
+            ("warehouse*", None),
+            ("*_frozen", None),
             ("extract_1", None),
             ("warehouse_db", Some("did you mean airflow/pool/warehouse_db-")),
             ("Warehouse DB", Some("did you mean airflow/pool/warehouse_db-")),
             ("extrct_2", Some("did you mean airflow/pool/extract_2?")),
             ("billing", Some("matches no object")),
         ] {
-            let text = format!(
-                "[[pattern]]\ntarget = 'airflow/pool/*'\nexcept = ['airflow/pool/{entry}']\n\
-                 pool = {{ min = 1, max = 9, max_step = 1, ceiling = 9 }}\n\
-                 cooldown = '1m'\nplans_per_hour = 1\nmax_members = 9\nmax_changing = 1"
-            );
-            let file = PolicyFile::parse("policy.toml", &text).expect("it is valid");
+            let file = file_with_exception(entry);
             let genesis = file.placeholder_genesis();
             assert_eq!(find_unmatched_names(genesis, KnownObjects::None), [], "{entry}");
             match (&find_unmatched_names(genesis, KnownObjects::Listed(&listed))[..], expected) {

@@ -32,7 +32,7 @@ use crate::{
     prefect::PrefectCredentials,
 };
 use quorate_config::{DiscoveredState, EngineListing};
-use quorate_documents::pattern::ObjectKind;
+use quorate_documents::pattern::{MetricLabel, ObjectKind};
 use quorate_runtime::http::client::ResponseLimits;
 
 /// The limits on a response from an engine's API. They are generous because a page of Kubernetes Deployments
@@ -249,7 +249,7 @@ impl EngineClient {
 
     async fn list_airflow_pools(&self) -> Result<DiscoveredItems, ListError> {
         let pools = self.airflow().list(POOL_LIST, |pool: &ListedPool| pool.name.clone()).await?;
-        Ok(exclude_shared_metrics(ObjectKind::AirflowPool, index_pools(pools.into_values())))
+        Ok(index_pools(pools.into_values()))
     }
 
     /// Lists all work pools. Paging can skip one while the list changes, so their number is checked against a
@@ -346,12 +346,11 @@ fn deserialize_list<T: DeserializeOwned>(value: &Value, pointer: &str) -> Result
     deserialize_field(value, pointer).map(Option::unwrap_or_default)
 }
 
-/// Returns `found`, with objects marked as unfit if their names become equal in the engine's metrics. Each of
-/// those would be sized by the other's load.
-fn exclude_shared_metrics(objects: ObjectKind, mut found: DiscoveredItems) -> DiscoveredItems {
-    let Some(label) = objects.metric_label() else { return found };
+/// Marks objects as unfit if their names become equal in the metrics that the engine pushes. A policy that reads those
+/// would size each by the other's load.
+pub fn exclude_shared_metrics(label: MetricLabel, found: &mut DiscoveredItems) {
     let mut states_by_metric_name = BTreeMap::<_, Vec<_>>::new();
-    for (name_parts, state) in &mut found {
+    for (name_parts, state) in found {
         let name_in_metrics = (label.value)(&name_parts.concat());
         states_by_metric_name.entry(name_in_metrics).or_default().push(state);
     }
@@ -361,7 +360,6 @@ fn exclude_shared_metrics(objects: ObjectKind, mut found: DiscoveredItems) -> Di
             "not added, because another pool has the same name in metrics; rename one",
         );
     }
-    found
 }
 
 fn index_pools(pools: impl IntoIterator<Item = ListedPool>) -> DiscoveredItems {
@@ -462,7 +460,8 @@ mod tests {
     fn pools_with_the_same_name_in_metrics_are_not_added() {
         let pools = ["a b", "a_b", "c d", "数据", "报表"]
             .map(|name| (vec![name.to_owned()], DiscoveredState::Slots(2)));
-        let mut found = exclude_shared_metrics(ObjectKind::AirflowPool, pools.into());
+        let mut found = super::DiscoveredItems::from(pools);
+        exclude_shared_metrics(ObjectKind::AirflowPool.metric_label().expect("pools have one"), &mut found);
         found.retain(|_, state| matches!(state, DiscoveredState::Slots(_)));
         assert_eq!(Vec::from_iter(found.into_keys().flatten()), ["c d"]);
     }

@@ -1,20 +1,20 @@
 //! Asks a team's engine for its objects, with the login of its agent.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
 use crate::{TeamDirectory, TeamError, directory::AGENT_CONFIG};
 use quorate_agent::{
     EngineLister, ListingError, TargetProvider as _,
     config::{AgentFile, ConfiguredTargets},
 };
-use quorate_config::DiscoveredState;
+use quorate_config::{DiscoveredState, coverage::allows_shared_metric_names};
 use quorate_documents::{
     genesis::Genesis,
     pattern::{Pattern, base_of, object_target_id},
     plan::DesiredState,
     policy::Target,
 };
-use quorate_engines::discovery::{EngineKind, Permission};
+use quorate_engines::discovery::{EngineKind, Permission, exclude_shared_metrics};
 use quorate_types::TargetId;
 
 pub(crate) fn listers(directory: &TeamDirectory) -> Result<Vec<EngineLister>, TeamError> {
@@ -37,7 +37,12 @@ pub async fn list_members(directory: &TeamDirectory, genesis: &Genesis) -> Resul
         let Some(lister) = listers.iter().find(|lister| lister.engine() == pattern.objects.into()) else {
             continue;
         };
-        let objects = lister.list(pattern.name()).await?;
+        let mut objects = lister.list(pattern.name()).await?;
+        if let Some(label) = pattern.objects.metric_label()
+            && !allows_shared_metric_names(genesis, pattern)
+        {
+            exclude_shared_metrics(label, &mut objects);
+        }
         let members = objects.iter().filter_map(|(name, state)| {
             let state = match *state {
                 DiscoveredState::Running | DiscoveredState::Paused => DesiredState::Running {},
@@ -60,19 +65,22 @@ fn can_join(member: &Target, pattern: &Pattern, genesis: &Genesis) -> bool {
         && genesis.check_fits_templates(member).is_ok()
 }
 
-/// Returns the names of all objects of the kinds that the patterns cover, or `None` if the agent cannot list some kind.
+/// Returns the ID and the own name of each object of the kinds that the patterns cover, or `None` if the agent cannot
+/// list some kind.
 pub async fn list_objects(
     directory: &TeamDirectory,
     genesis: &Genesis,
-) -> Result<Option<BTreeSet<TargetId>>, TeamError> {
+) -> Result<Option<BTreeMap<TargetId, String>>, TeamError> {
     let listers = listers(directory)?;
-    let mut objects = BTreeSet::new();
+    let mut objects = BTreeMap::new();
     for pattern in genesis.patterns() {
         let Some(lister) = listers.iter().find(|lister| lister.engine() == pattern.objects.into()) else {
             return Ok(None);
         };
         let names = lister.list(pattern.name()).await?.into_keys();
-        objects.extend(names.map(|name| object_target_id(base_of(pattern.name()), &name)));
+        let base = base_of(pattern.name());
+        objects
+            .extend(names.map(|name| (object_target_id(base, &name), format!("{base}/{}", name.join("/")))));
     }
     Ok(Some(objects))
 }

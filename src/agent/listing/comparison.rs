@@ -1,9 +1,13 @@
 //! Compares an engine's objects with a pattern's members.
 //!
 //! The replicas decide who joins and who is retired. Invariant: only an object that the engine does not list, that
-//! discovery excludes, or that is a pool without a size, is reported as missing.
+//! discovery excludes, or that is a pool without a size or whose policies would also read another pool's metrics, is
+//! reported as missing.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    borrow::Cow,
+    collections::{BTreeMap, BTreeSet},
+};
 
 use crate::lister::Objects;
 use quorate_api::patterns::ServedPattern;
@@ -13,7 +17,7 @@ use quorate_documents::{
     pattern::{base_of, covering_pattern, object_target_id},
     plan::DesiredState,
 };
-use quorate_engines::discovery::is_excluded;
+use quorate_engines::discovery::{exclude_shared_metrics, is_excluded};
 use quorate_types::TargetId;
 
 /// How many more new objects are sent than the pattern has capacity for, because the replicas may refuse some.
@@ -44,6 +48,12 @@ impl Comparison<'_> {
         objects: &Objects,
         is_selected: impl Fn(&TargetId, &BTreeMap<String, String>) -> bool,
     ) {
+        let mut objects = Cow::Borrowed(objects);
+        if let Some(label) = self.pattern.objects.metric_label()
+            && !self.pattern.allows_shared_metric_names
+        {
+            exclude_shared_metrics(label, objects.to_mut());
+        }
         let name = &self.pattern.names.target;
         // `known` has every existing target, with the pattern that it is a member of, if any.
         let members = self.known.iter().filter(|(_, pattern)| pattern.as_ref() == Some(name));
@@ -142,13 +152,14 @@ mod tests {
             owner: "acme".to_owned(),
             max_members,
             agents: Vec::new(),
+            allows_shared_metric_names: false,
         }
     }
 
     fn compare(patterns: &[ServedPattern], known: &KnownTargets, objects: &Objects) -> ObjectList {
         let mut list = ObjectList::new(Digest::ZERO, UnixMillis::ZERO, &patterns[0].names.target);
         let comparison = Comparison { pattern: &patterns[0], all_patterns: patterns, known };
-        comparison.fill(&mut list, objects, |_, labels| labels["dag_id"] != "unselected");
+        comparison.fill(&mut list, objects, |id, _| id.as_str() != "a/dag/unselected");
         list
     }
 
@@ -192,6 +203,21 @@ mod tests {
         let list =
             compare(&[pools], &known, &[(vec!["etl".to_owned()], DiscoveredState::Unfit("no limit"))].into());
         assert_eq!((list.missing, list.skipped["no limit"].count), ([id].into(), 1));
+    }
+
+    #[test]
+    fn a_pool_with_a_twin_in_the_metrics_stays_only_if_the_replicas_allow_it() {
+        let id = TargetId::new("a/pool/db_prod").unwrap();
+        let known = [(id.clone(), Some("a/pool/*".to_owned()))].into();
+        let objects =
+            ["db prod", "db_prod"].map(|name| (vec![name.to_owned()], DiscoveredState::Slots(2))).into();
+        let mut pools = [ServedPattern { objects: ObjectKind::AirflowPool, ..pattern("a/pool/*", &[], 10) }];
+        let list = compare(&pools, &known, &objects);
+        assert_eq!((list.new.len(), list.missing), (0, [id].into()));
+
+        pools[0].allows_shared_metric_names = true;
+        let list = compare(&pools, &known, &objects);
+        assert_eq!((list.new.len(), list.missing.len(), list.skipped.len()), (1, 0, 0));
     }
 
     #[test]

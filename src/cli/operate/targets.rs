@@ -27,7 +27,7 @@ use quorate_config::{
 use quorate_documents::genesis::format_truncated_names;
 use quorate_engines::{
     RequestError,
-    discovery::{DiscoveryScope, EngineClient, EngineKind, ListError},
+    discovery::{DiscoveryScope, EngineClient, EngineKind, ListError, exclude_shared_metrics},
     kubernetes::{KubernetesApi, KubernetesSettings},
 };
 use quorate_runtime::{config_file::ConfigText, http::client::HttpError, text_file};
@@ -133,7 +133,11 @@ pub async fn run(arguments: TargetsArgs, output: CliOutput) -> Result<ExitCode, 
     let mut text = text_file::read(&flags.file).context(file.clone()).map_err(Failure::config_error)?;
     let mut after = before.clone();
     let mut removes_most = false;
-    for listing in listings {
+    for mut listing in listings {
+        // A row is never checked again, and a policy that reads the pushed metrics may be added later.
+        if let Some(label) = listing.metric_label {
+            exclude_shared_metrics(label, &mut listing.found);
+        }
         let source = ConfigText { file: &file, text: &text };
         let proposal =
             scope.propose(&listing, source, &flags.owner_and_agent_toml()).map_err(Failure::config_error)?;

@@ -251,7 +251,7 @@ async fn warn_of_obstacles(
         // If the engine cannot list its objects, there is nothing to warn about.
         let Ok(Some(objects)) = Box::pin(list_objects(team, genesis)).await else { continue };
         let covers = pattern.names.target_matcher();
-        let count = objects.iter().filter(|id| covers(id)).count();
+        let count = objects.keys().filter(|id| covers(id)).count();
         if count > member_count(pattern) {
             output.warn(format_args!(
                 "the engine has {count} objects for {}, but `max_members` is {}; raise it in policy.toml, and run `quorate policy apply`",

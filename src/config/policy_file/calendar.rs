@@ -6,7 +6,7 @@ use jiff::{
     tz::Offset,
 };
 use serde::Deserialize;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use toml::Spanned;
 
 use super::fields::resolve_names;
@@ -28,7 +28,7 @@ pub(super) struct CalendarText {
     #[serde(default)]
     once: Vec<OnceText>,
     #[serde(default)]
-    freezes: BTreeSet<String>,
+    freezes: Vec<Spanned<String>>,
 }
 
 #[derive(Deserialize)]
@@ -91,7 +91,7 @@ pub(super) fn check_calendars(
             zone,
             weekly: weekly.iter().map(|period| check_weekly(period, source)).collect::<Result<_, _>>()?,
             once: once.iter().map(|period| check_once(period, source)).collect::<Result<_, _>>()?,
-            freezes: resolve_names(freezes),
+            freezes: resolve_names(freezes, source)?,
         };
         if checked.insert(name.get_ref().clone(), calendar).is_some() {
             return Err(source.error(name.span(), format!("calendar {} appears twice", name.get_ref())));

@@ -6,9 +6,9 @@ use toml::Spanned;
 
 use super::text::SeriesText;
 use crate::values::Decimal;
-use quorate_documents::{pattern::resolve_protected_names, policy::Selector};
+use quorate_documents::{pattern::resolve_target_name, policy::Selector};
 use quorate_runtime::config_file::{ConfigError, ConfigText};
-use quorate_types::{PublicKey, SecretKey, ShortName};
+use quorate_types::{PublicKey, SecretKey, ShortName, TargetId};
 
 /// The maximum length of a metric name. It equals OpenTelemetry's limit for instrument names.
 const MAX_METRIC_NAME_BYTES: usize = 255;
@@ -41,10 +41,29 @@ pub(super) fn parse_true_flag<T>(
     }
 }
 
-/// Converts the names in exceptions or freezes, which may be spelled as in the engine, to target IDs or
-/// globs.
-pub(super) fn resolve_names<'a>(names: impl IntoIterator<Item = &'a String>) -> BTreeSet<String> {
-    names.into_iter().map(|name| resolve_protected_names(name)).collect()
+/// Converts the names in exceptions or freezes, which may be spelled as in the engine, to target IDs.
+///
+/// Refuses a glob with a character that no ID has. It cannot be signed as written, and with that character replaced it
+/// would match unrelated objects.
+pub(super) fn resolve_names<'a>(
+    names: impl IntoIterator<Item = &'a Spanned<String>>,
+    source: ConfigText<'_>,
+) -> Result<BTreeSet<String>, ConfigError> {
+    let is_invalid = |letter: &char| *letter != '*' && TargetId::new(*letter).is_err();
+    let resolve = |entry: &Spanned<String>| {
+        let name = entry.get_ref();
+        if name.contains('*')
+            && let Some(letter) = name.chars().find(is_invalid)
+        {
+            let message = format!(
+                "{name:?} has both a `*` and {letter:?}, but a wildcard may contain only a-z A-Z 0-9 . _ - / : *; \
+                 list each object by its full name instead, which may contain other characters"
+            );
+            return Err(source.error(entry.span(), message));
+        }
+        Ok(resolve_target_name(name))
+    };
+    names.into_iter().map(resolve).collect()
 }
 
 pub(super) fn check_policy_name(name: &Spanned<String>, source: ConfigText<'_>) -> Result<(), ConfigError> {

@@ -9,11 +9,12 @@ use super::{
     fields::check_fraction,
     text::{KeyText, PolicyFileText, PolicyText},
 };
+use crate::unmatched::protects;
 use quorate_documents::{
     genesis::Genesis,
     governance::{ChangeKind, Governance, GovernanceError, ProposalSettings, Proposer, Schedule},
     pattern::resolve_target_name,
-    policy::{PolicyMode, matches_glob},
+    policy::{PolicyMode, Target, matches_glob},
 };
 use quorate_runtime::config_file::{ConfigError, ConfigText, DurationText};
 
@@ -58,21 +59,22 @@ impl NameLocations {
 pub(super) fn unmatched_pattern_notes(genesis: &Genesis) -> impl Iterator<Item = String> {
     let Governance { calendars, proposers, .. } = &genesis.governance;
     let mut notes = Vec::new();
-    let mut check_globs = |table: &str, name: &str, globs: &BTreeSet<String>| {
-        for glob in globs {
-            let matches_target = genesis.present_targets().any(|(_, target)| matches_glob(glob, &target.id));
-            // The members of a `[[pattern]]` join at run time.
-            let may_match_later = genesis.patterns().iter().any(|pattern| pattern.may_overlap(glob));
-            if !matches_target && !may_match_later {
-                notes.push(format!("{table} {name}: the pattern {glob:?} matches no target"));
+    let mut check_globs =
+        |table: &str, name: &str, globs: &BTreeSet<String>, matches: fn(&str, &Target) -> bool| {
+            for glob in globs {
+                let matches_target = genesis.present_targets().any(|(_, target)| matches(glob, target));
+                // The members of a `[[pattern]]` join at run time.
+                let may_match_later = genesis.patterns().iter().any(|pattern| pattern.may_overlap(glob));
+                if !matches_target && !may_match_later {
+                    notes.push(format!("{table} {name}: the pattern {glob:?} matches no target"));
+                }
             }
-        }
-    };
+        };
     for (name, calendar) in calendars {
-        check_globs("calendar", name, &calendar.freezes);
+        check_globs("calendar", name, &calendar.freezes, protects);
     }
     for (name, proposer) in proposers {
-        check_globs("proposer", name, &proposer.targets);
+        check_globs("proposer", name, &proposer.targets, |glob, target| matches_glob(glob, &target.id));
     }
     notes.into_iter()
 }

@@ -1,7 +1,6 @@
 //! Converts the `[[pattern]]` tables of a policy file. The genesis validates the result.
 
 use serde::Deserialize;
-use std::collections::BTreeSet;
 use toml::Spanned;
 
 use super::{
@@ -22,7 +21,7 @@ use quorate_types::{PublicKey, TargetId};
 pub(super) struct PatternText {
     pub(super) target: Spanned<String>,
     #[serde(default)]
-    except: BTreeSet<String>,
+    except: Vec<Spanned<String>>,
     engine: Option<String>,
     pool: Option<PoolLimitsText>,
     cooldown: Spanned<DurationText>,
@@ -77,7 +76,7 @@ impl PatternText {
             ceiling: text.ceiling,
         };
         let outline = Pattern {
-            names: ForEach { target: self.target.into_inner(), except: resolve_names(&self.except) },
+            names: ForEach { target: self.target.into_inner(), except: resolve_names(&self.except, source)? },
             objects,
             pool: self.pool.map(limits),
             cooldown: check_cooldown(&self.cooldown, source)?,

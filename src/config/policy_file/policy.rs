@@ -57,7 +57,7 @@ impl PolicyText {
 fn check_for_each(text: Spanned<ForEachText>, source: ConfigText<'_>) -> Result<Box<ForEach>, ConfigError> {
     let span = text.span();
     let ForEachText { target, except } = text.into_inner();
-    let for_each = ForEach { target: resolve_target_name(&target), except: resolve_names(&except) };
+    let for_each = ForEach { target: resolve_target_name(&target), except: resolve_names(&except, source)? };
     for_each.check().map_err(|why| source.error(span, why))?;
     Ok(Box::new(for_each))
 }

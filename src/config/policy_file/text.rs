@@ -104,7 +104,7 @@ pub(super) struct NumericTargetToml {
 pub(super) struct ForEachText {
     pub(super) target: String,
     #[serde(default)]
-    pub(super) except: Vec<String>,
+    pub(super) except: Vec<Spanned<String>>,
 }
 
 #[derive(Clone, Deserialize)]

@@ -5,29 +5,16 @@
 
 use std::collections::BTreeSet;
 
+pub use quorate_documents::pattern::own_name;
+
 use super::{Veto, conditions::Change};
 use quorate_documents::{
     genesis::Genesis,
-    pattern::{ObjectKind, base_of, object_target_id},
     policy::{Policy, Target, TargetKind, split_instance_name},
 };
 use quorate_knowledge::fold::ReplicatedState;
 use quorate_plan::PlanSource;
 use quorate_types::{TargetId, UnixMillis, matches_wildcards};
-
-/// Returns a target's name as its engine spells it, such as `airflow/pool/warehouse db`, if its ID differs from
-/// that and its labels have the name.
-#[doc(hidden)]
-#[must_use]
-pub fn own_name(target: &Target) -> Option<String> {
-    let base = base_of(target.id.as_str());
-    ObjectKind::ALL.iter().find_map(|kind| {
-        let parts = kind.labels().iter().map(|key| target.labels.get(*key).cloned());
-        let parts: Vec<String> = parts.collect::<Option<_>>()?;
-        let name = format!("{base}/{}", parts.join("/"));
-        (name != target.id.as_str() && object_target_id(base, &parts) == target.id).then_some(name)
-    })
-}
 
 /// Returns the veto for a change to the target at `index` that an exception or a freeze rules out.
 pub(super) fn excepted_or_frozen(state: &ReplicatedState, change: Change<'_>, index: usize) -> Option<Veto> {
@@ -49,20 +36,21 @@ fn find_exception(genesis: &Genesis, author: PlanSource<'_>, target: &Target) ->
         return Some(rule);
     }
     let pattern = genesis.pattern(target.pattern()?)?;
-    let is_excepted = Spellings::of(target)?.match_any(&pattern.names.except);
+    let is_excepted = matches_any(&pattern.names.except, &own_name(target)?);
     is_excepted.then(|| format!("an exception of pattern {}", pattern.name()))
 }
 
 /// Returns the veto for a change to a target that a calendar freezes at `now`.
 fn veto_for_freeze(genesis: &Genesis, target: &Target, now: UnixMillis) -> Option<Veto> {
-    let names = Spellings::of(target)?;
+    let object = own_name(target)?;
     if target.kind == TargetKind::Notice {
         return None; // Notifications are never frozen.
     }
     // A calendar whose time zone offsets have run out counts as active, as in the rules.
     let mut calendars = genesis.governance.calendars.iter();
-    let (name, _) = calendars
-        .find(|(_, calendar)| calendar.contains(now) != Some(false) && names.match_any(&calendar.freezes))?;
+    let (name, _) = calendars.find(|(_, calendar)| {
+        calendar.contains(now) != Some(false) && matches_any(&calendar.freezes, &object)
+    })?;
     Some(Veto::OwnName { rule: format!("the freeze of calendar {name}"), needs_person: false })
 }
 
@@ -70,29 +58,11 @@ fn veto_for_freeze(genesis: &Genesis, target: &Target, now: UnixMillis) -> Optio
 pub(super) fn find_template_exception(genesis: &Genesis, policy: &Policy) -> Option<String> {
     // The instance may act on a shared target instead of its own.
     let (template, target) = split_instance_name(&policy.name)?;
-    let names = Spellings::of(genesis.target(&TargetId::new(target).ok()?)?)?;
+    let object = own_name(genesis.target(&TargetId::new(target).ok()?)?)?;
     let for_each = genesis.template_for_policy(policy)?.policy.for_each.as_ref()?;
-    names.match_any(&for_each.except).then(|| format!("an exception of {template}"))
+    matches_any(&for_each.except, &object).then(|| format!("an exception of {template}"))
 }
 
-/// The forms of an object's name that a signed glob may be meant for.
-struct Spellings {
-    own: String,
-    /// The ID as it would be if it were never shortened. A glob with invalid characters is signed in a form that
-    /// matches this one.
-    unshortened_id: String,
-}
-
-impl Spellings {
-    fn of(target: &Target) -> Option<Self> {
-        let own = own_name(target)?;
-        let (_, digest) = target.id.as_str().rsplit_once('-')?;
-        let sanitized = own.replace(|letter: char| TargetId::new(letter).is_err(), "_");
-        Some(Self { own, unshortened_id: format!("{sanitized}-{digest}") })
-    }
-
-    fn match_any(&self, globs: &BTreeSet<String>) -> bool {
-        let names = [&self.own, &self.unshortened_id];
-        globs.iter().any(|glob| names.iter().any(|name| matches_wildcards(glob, name)))
-    }
+fn matches_any(globs: &BTreeSet<String>, name: &str) -> bool {
+    globs.iter().any(|glob| matches_wildcards(glob, name))
 }

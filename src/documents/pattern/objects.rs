@@ -121,19 +121,6 @@ pub fn resolve_target_name(text: &str) -> String {
     text.to_owned()
 }
 
-/// Like [`resolve_target_name`], but also for a pattern. That may then match more, so it must not grant anything.
-#[doc(hidden)]
-#[must_use]
-pub fn resolve_protected_names(text: &str) -> String {
-    let is_valid = |letter: char| letter == '*' || TargetId::new(letter).is_ok();
-    if !names_objects(text) || !text.contains('*') || text.chars().all(is_valid) {
-        return resolve_target_name(text);
-    }
-    let pattern: String = text.chars().map(|letter| if is_valid(letter) { letter } else { '_' }).collect();
-    // A sanitized ID ends with `-` and a digest, which the pattern must also match.
-    if pattern.ends_with('*') { pattern } else { pattern + "-*" }
-}
-
 fn names_objects(text: &str) -> bool {
     let kind = text.split('/').nth(1);
     kind == Some("*") || ObjectKind::ALL.iter().any(|known| Some(known.segment()) == kind)

@@ -18,6 +18,7 @@ use quorate_api::{
     patterns::{BoundKeys, MembersPage, ServedPattern, ServedPatterns},
     routes,
 };
+use quorate_config::coverage::allows_shared_metric_names;
 use quorate_documents::pattern::Pattern;
 use quorate_knowledge::fold::TargetControls;
 use quorate_types::{Digest, PublicKey, TargetId};
@@ -62,6 +63,8 @@ async fn get_patterns(State(api): State<AgentApi>) -> Json<ServedPatterns> {
             owner: pattern.owner.clone(),
             max_members: pattern.max_members,
             agents: keys.map(PublicKey::id).collect(),
+            allows_shared_metric_names: pattern.objects.metric_label().is_some()
+                && allows_shared_metric_names(&in_force.genesis, pattern),
         }
     };
     Json(ServedPatterns { patterns: in_force.genesis.patterns().iter().map(serve).collect() })

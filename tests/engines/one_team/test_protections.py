@@ -48,7 +48,9 @@ class Protections(unittest.TestCase):
         cluster.callback(airflow.server_close)
         cluster.callback(airflow.shutdown)
         airflow.RequestHandlerClass = ReadOnlyHandler
-        airflow.objects["pools"]["warehouse db"] = {"name": "warehouse db", "slots": 4}
+        # The last two have the same name in Airflow's metrics, which the remedies do not read.
+        for pool in ("warehouse db", "db prod", "db_prod"):
+            airflow.objects["pools"][pool] = {"name": pool, "slots": 4}
         url = airflow.url.replace("//", f"//ada:{PASSWORD.replace(' ', '%20')}@")
         with socket.create_server(("127.0.0.1", BASE_PORT + 1)):
             output = cluster.run("init", "--engine=airflow", f"--url={url}", f"--base-port={BASE_PORT}")
@@ -61,7 +63,8 @@ class Protections(unittest.TestCase):
 
         def has_targets():
             status = self.cluster.attempt("status", "--details").stdout
-            return "airflow/pool/warehouse_db-" in status and "airflow/dag/orders" in status
+            names = ("pool/warehouse_db-", "pool/db_prod-", "dag/orders")
+            return all(f"airflow/{name}" in status for name in names)
 
         self.cluster.start("up", "up")
         self.cluster.wait_until(has_targets, "the targets")
@@ -74,7 +77,8 @@ class Protections(unittest.TestCase):
     def check_names(self):
         cluster, policy = self.cluster, self.team / "policy.toml"
         starter = policy.read_text()
-        cluster.run("stop", "--target=airflow/pool/warehouse db")
+        for pool in ("warehouse db", "db prod", "db_prod"):
+            cluster.run("stop", f"--target=airflow/pool/{pool}")
         self.assertIn("did you mean", cluster.attempt("stop", "--target=airflow/dag/order").stderr)
 
         policy.write_text(starter.replace(DEFAULT_EXCEPTION, '"airflow/pool/warehouse_db"'))

@@ -75,7 +75,6 @@ fn exceptions_and_freezes_match_a_name_that_its_target_id_has_changed() {
         ("*_critical", "données_critical".to_owned()),
         ("*_critical", format!("{long}_critical")),
         ("*_critical_*", format!("{long}_critical_v2")),
-        ("*_données", format!("{long}_données")),
     ] {
         let globs = format!("['airflow/dag/{glob}']");
         let calendar = |from| {

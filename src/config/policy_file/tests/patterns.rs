@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::{genesis_defaults_for, test_public_key};
 use crate::{
     GenesisDefaults, PolicyFile,
-    coverage::{cut_off_sources, uncarried_sources_warning},
+    coverage::{allows_shared_metric_names, cut_off_sources, uncarried_sources_warning},
     policy_text,
 };
 use quorate_documents::{genesis::Genesis, pattern::stand_in_for, plan::DesiredState};
@@ -88,6 +88,41 @@ fn a_pattern_that_cannot_work_is_refused_with_the_cause() {
         assert!(error.contains(expected) && error.contains("pattern"), "{error}");
     }
     parse(&(EXAMPLE.replace("sandbox_", "b_") + nested));
+}
+
+#[test]
+fn a_wildcard_with_a_character_that_no_id_has_is_refused() {
+    let calendar = "[[calendar]]\nname = 'close'\ntime_zone = 'UTC'\n\
+                    once = [{ from = '2027-01-08', to = '2027-01-09' }]\nfreezes = ['ENTRY']";
+    let template = "[[policy]]\nname = 'errors'\nfor_each = { target = 'staging/pool/*', except = ['ENTRY'] }\n\
+                    series = { name = 'errors' }\nstatistic = 'last'\nwhen = { above = 1, until = 0 }";
+    for table in ["except = ['ENTRY']", template, calendar] {
+        let file = |name| format!("{POOLS}{}", table.replace("ENTRY", &format!("staging/pool/team_{name}")));
+        for name in ["测试*", "db *", "* db"] {
+            let error = PolicyFile::parse("policy.toml", &file(name)).expect_err(name).to_string();
+            assert!(error.contains(name) && error.contains("by its full name"), "{error}");
+        }
+        for name in ["测试", "db prod", "db_*"] {
+            parse(&file(name));
+        }
+    }
+}
+
+#[test]
+fn pools_may_share_a_name_in_metrics_only_if_their_policies_read_the_watchers_exact_name() {
+    let remedies = include_str!("../../../../examples/remedies/airflow.toml");
+    let pushed = include_str!("../../../../examples/starters/airflow.toml");
+    for (text, expected) in [
+        (remedies.to_owned(), true),
+        (remedies.replace("{target.pool}", "{target.pool_name}"), false),
+        (remedies.replace("quorate_pool_moving_backlog", "airflow.pool.scheduled_slots"), false),
+        (pushed.to_owned(), false),
+    ] {
+        let file = parse(&text);
+        let genesis = file.placeholder_genesis();
+        let pools = genesis.pattern("airflow/pool/*").expect("each starter has it");
+        assert_eq!(allows_shared_metric_names(genesis, pools), expected, "{text}");
+    }
 }
 
 #[test]
