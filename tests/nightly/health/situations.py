@@ -284,7 +284,8 @@ SITUATIONS = [
             "page replica_down r2",
             "page replica_down r3",
         ],
-        {"QuorateQuorumLost"},
+        # The alert for the first replica's outage was already firing, and its cause lasts.
+        {"QuorateQuorumLost", "QuorateQuorumAtRisk"},
         arrange=lambda world: world.kill("r2"),
         then=check_stop_fails,
         sizes=(4,),
