@@ -7,8 +7,10 @@ use std::{
     convert::Infallible,
     env,
     ffi::OsString,
-    path::PathBuf,
+    fs, io,
+    path::{Path, PathBuf},
     process::{ExitStatus, Stdio},
+    sync::OnceLock,
     time::Duration,
 };
 use tokio::{
@@ -24,7 +26,7 @@ use crate::{
 use quorate_dev::postgres::PrivatePostgres;
 use quorate_disk::FileLock;
 use quorate_pager::{STATE_FILE, StateFile};
-use quorate_runtime::{causes::error_chain, lifecycle::EXIT_WITH_PARENT_ENV};
+use quorate_runtime::{causes::error_chain, durable::free_bytes, lifecycle::EXIT_WITH_PARENT_ENV};
 
 const LOG_TARGET: &str = "quorate::team::supervise";
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
@@ -38,6 +40,10 @@ const MAX_FAILURES: u32 = 6;
 const PERMANENT_FAILURES: [i32; 2] = [2, 78];
 /// Longer than a child's own timeouts for its shutdown.
 const STOP_TIMEOUT: Duration = Duration::from_secs(25);
+/// With less free space than this, a first start of Postgres can fail for lack of it.
+const POSTGRES_MIN_FREE_BYTES: u64 = 128 * 1024 * 1024;
+/// The size of the write that tests for a full disk. It is about that of a replica's file of open pages.
+const PROBE_BYTES: usize = 16 * 1024;
 /// The variables that children inherit. The others would configure two programs at once.
 const INHERITED_VARIABLES: [&str; 2] = ["QUORATE_LOG_FILTER", "QUORATE_OTLP_TRACES"];
 
@@ -46,6 +52,8 @@ pub struct Supervisor {
     directory: TeamDirectory,
     has_private_postgres: bool,
     postgres: Option<PrivatePostgres>,
+    /// The URL of the private Postgres, which is unknown until that has run once.
+    postgres_url: OnceLock<String>,
     replica: Service,
     agent: Option<Service>,
     /// It starts once the directory has its file.
@@ -125,26 +133,44 @@ impl Supervisor {
         }
 
         let mut postgres = None;
+        let postgres_url = OnceLock::new();
         let has_private_postgres = config.database.is_none();
         if has_private_postgres {
-            let (server, url) = start_postgres_or_defer(&directory).await?;
-            postgres = server;
-            directory.write(POSTGRES_URL, &url)?;
-            replica.arguments.extend(["--database-url".into(), url.into()]);
+            postgres = start_postgres_or_defer(&directory, &postgres_url).await?;
         }
-        Ok(Self { directory, has_private_postgres, postgres, replica, agent, watcher, _lock: lock })
+        Ok(Self {
+            directory,
+            has_private_postgres,
+            postgres,
+            postgres_url,
+            replica,
+            agent,
+            watcher,
+            _lock: lock,
+        })
     }
 
     /// Starts the children, and restarts those that exit. Fails only if the replica cannot recover and no
     /// watcher can page for that, or if a process cannot be managed.
     pub async fn run(&mut self) -> Result<Infallible, TeamError> {
-        let mut postgres = Box::pin(keep_postgres_running(&self.directory, &mut self.postgres));
+        let mut postgres =
+            Box::pin(keep_postgres_running(&self.directory, &mut self.postgres, &self.postgres_url));
         let has_private_postgres = self.has_private_postgres;
+        let mut lacks_database_url = has_private_postgres;
         loop {
+            if lacks_database_url && let Some(url) = self.postgres_url.get() {
+                self.replica.arguments.extend(["--database-url".into(), url.into()]);
+                lacks_database_url = false;
+            }
             let has_watcher = self.directory.watch_config().is_some();
             // Ending this process would end the watcher's pages, which include one about the replica.
             let replica_role = if has_watcher { ServiceRole::Optional } else { ServiceRole::Essential };
-            self.replica.keep_running(replica_role)?;
+            if has_watcher {
+                self.replica.delay_restart_on_full_disk();
+            }
+            if !lacks_database_url {
+                self.replica.keep_running(replica_role)?;
+            }
             if has_watcher {
                 self.watcher.keep_running(ServiceRole::Optional)?;
             }
@@ -181,24 +207,47 @@ impl Supervisor {
     }
 }
 
-/// Starts the team's private Postgres, and returns it with its URL.
+/// Starts the team's private Postgres, and sets `url` if that is known.
 ///
-/// If it fails to start but has run before, its URL is known and is returned alone. [`Supervisor::run`] then
-/// retries and logs the error. If it has never run, the setup is wrong, and the error is returned.
+/// Returns `None` after a failure that can pass. [`Supervisor::run`] then retries and logs the error. If Postgres
+/// has never run although the disk has space, the setup is wrong, and the error is returned.
 async fn start_postgres_or_defer(
     directory: &TeamDirectory,
-) -> Result<(Option<PrivatePostgres>, String), TeamError> {
-    match database::start_private(directory).await {
-        Ok((server, url)) => Ok((Some(server), url)),
-        Err(error) => match database::expected_url(directory) {
-            Some(url) => Ok((None, url)),
-            None => Err(error),
-        },
+    url: &OnceLock<String>,
+) -> Result<Option<PrivatePostgres>, TeamError> {
+    let error = match start_postgres(directory, url).await {
+        Ok(server) => return Ok(Some(server)),
+        Err(error) => error,
+    };
+    if let Some(expected) = database::expected_url(directory) {
+        url.get_or_init(|| expected);
+        return Ok(None);
     }
+    // Exiting would stop the watcher's pages.
+    let is_disk_full = free_bytes(directory.path()).is_ok_and(|free| free < POSTGRES_MIN_FREE_BYTES);
+    if is_disk_full && directory.watch_config().is_some() { Ok(None) } else { Err(error) }
+}
+
+/// Starts the private Postgres, sets `url`, and stores it for `quorate backup`.
+async fn start_postgres(
+    directory: &TeamDirectory,
+    url: &OnceLock<String>,
+) -> Result<PrivatePostgres, TeamError> {
+    let (server, started_url) = database::start_private(directory).await?;
+    let url = url.get_or_init(|| started_url);
+    let is_stored = fs::read(directory.join(POSTGRES_URL)).is_ok_and(|stored| stored == url.as_bytes());
+    if !is_stored && let Err(error) = directory.write(POSTGRES_URL, url) {
+        tracing::warn!(target: LOG_TARGET, "backups fail until `quorate up` is restarted: {}", error_chain(&error));
+    }
+    Ok(server)
 }
 
 /// Starts the private Postgres whenever it is not running, and never returns.
-async fn keep_postgres_running(directory: &TeamDirectory, server: &mut Option<PrivatePostgres>) {
+async fn keep_postgres_running(
+    directory: &TeamDirectory,
+    server: &mut Option<PrivatePostgres>,
+    url: &OnceLock<String>,
+) {
     loop {
         if let Some(status) = server.as_mut().and_then(PrivatePostgres::exit_status) {
             tracing::error!(target: LOG_TARGET, "Postgres has exited ({status}); starting it again");
@@ -206,8 +255,8 @@ async fn keep_postgres_running(directory: &TeamDirectory, server: &mut Option<Pr
         }
         let mut delay = CHECK_INTERVAL;
         if server.is_none() {
-            match database::start_private(directory).await {
-                Ok((started, _)) => *server = Some(started),
+            match start_postgres(directory, url).await {
+                Ok(started) => *server = Some(started),
                 Err(error) => {
                     delay = STABLE_AFTER;
                     tracing::error!(
@@ -223,7 +272,27 @@ async fn keep_postgres_running(directory: &TeamDirectory, server: &mut Option<Pr
     }
 }
 
+/// Returns whether a write in `directory` fails for lack of space. The free bytes that the system reports omit
+/// quotas, and the reserve of the superuser.
+fn is_full(directory: &Path) -> bool {
+    let probe = directory.join("space.probe");
+    let written = fs::write(&probe, [0; PROBE_BYTES]);
+    drop(fs::remove_file(probe));
+    written
+        .is_err_and(|error| matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded))
+}
+
 impl Service {
+    /// Postpones a due restart while the service's disk is full. It could not store that it has paged for its
+    /// exit, so each attempt would page again.
+    fn delay_restart_on_full_disk(&mut self) {
+        let is_due = self.running.is_none() && self.failures > 0 && Instant::now() >= self.starts_at;
+        if is_due && self.sender.as_ref().is_some_and(|sender| is_full(&sender.own)) {
+            tracing::error!(target: LOG_TARGET, "the disk is full; {} starts again once it has space", self.name);
+            self.starts_at = Instant::now() + STABLE_AFTER;
+        }
+    }
+
     /// Starts the service if it is due, and schedules a restart if it has exited. Fails if an essential service
     /// cannot recover.
     fn keep_running(&mut self, role: ServiceRole) -> Result<(), TeamError> {

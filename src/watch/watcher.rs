@@ -1,6 +1,7 @@
 //! A running watcher: it reads its engines concurrently, passes the incidents to the pager, and serves them.
 //!
-//! Invariant: no error of an engine, a destination or the disk stops it once it has started.
+//! Invariant: no error of an engine, a destination or the disk stops it once it has started, and a full disk does not
+//! keep it from starting.
 
 mod engine;
 mod export;
@@ -17,14 +18,18 @@ use std::{net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
 use futures_util::future::{join_all, join3};
 use tokio::{net::TcpListener, sync::watch};
 
-use self::{engine::EngineReader, export::ExportError, shared::SharedState, state::WatchState};
+use self::{
+    engine::EngineReader,
+    export::ExportError,
+    shared::SharedState,
+    state::{StateDirectory, WatchState},
+};
 pub use self::{export::MetricsTarget, replica::ReplicaAddress};
 use crate::config::{EngineSettings, PrometheusSettings};
 use quorate_api::{
     listener::{ApiListener, ListenerConfig, ListenerSetupError},
-    watcher::{URL_FILE, WatcherReport},
+    watcher::WatcherReport,
 };
-use quorate_disk::FileLock;
 use quorate_engines::AccessError;
 use quorate_pager::PagerSettings;
 use quorate_pipelines::Override;
@@ -93,7 +98,7 @@ pub struct Watcher {
     socket: TcpListener,
     url: String,
     cluster: ClusterLinks,
-    _lock: FileLock,
+    directory: StateDirectory,
 }
 
 impl Watcher {
@@ -112,11 +117,9 @@ impl Watcher {
             None => None,
         };
         let api = ApiListener::open(&listener, http)?;
-        let lock = state::lock(&state_dir)?;
+        let mut directory = StateDirectory::open(&state_dir)?;
         let socket = listen(http).await?;
         let url = listener.url(socket.local_addr().unwrap_or(http));
-        replace_private_file(&state_dir.join(URL_FILE), url.as_bytes())
-            .map_err(|source| StartError::StateDirectory { path: state_dir.clone(), source })?;
         let (file, state) = WatchState::read(&state_dir, &connected);
         let mut readers = Vec::new();
         for (name, connector) in connected {
@@ -126,7 +129,8 @@ impl Watcher {
         }
         let snapshots = readers.iter().map(EngineReader::snapshot).collect();
         let shared = Arc::new(SharedState::start(snapshots, state, overrides, delivery, file));
-        Ok(Self { shared, readers, prometheus, api, socket, url, cluster, _lock: lock })
+        register(&shared, &mut directory, &url);
+        Ok(Self { shared, readers, prometheus, api, socket, url, cluster, directory })
     }
 
     /// Returns the URL of the watcher's page.
@@ -142,7 +146,7 @@ impl Watcher {
 
     /// Runs until `shutdown` completes, and then sends what is due. Open pages stay open.
     pub async fn run(self, shutdown: impl Future<Output = ()>) {
-        let Self { shared, readers, prometheus, api, socket, cluster, _lock, .. } = self;
+        let Self { shared, readers, prometheus, api, socket, url, cluster, mut directory } = self;
         let (stop, stopped) = watch::channel(false);
         let routes = server::routes(Arc::clone(&shared), api.metrics());
         let server = tokio::spawn(api.serve(socket, routes, stopped));
@@ -159,7 +163,7 @@ impl Watcher {
         };
         tokio::select! {
             () = shutdown => {}
-            _ = join3(join_all(reading), querying, keep_publishing(&shared, &cluster)) => {}
+            _ = join3(join_all(reading), querying, keep_publishing(&shared, &cluster, &mut directory, &url)) => {}
         }
         stop.send_replace(true);
         shared.pager.stop().await;
@@ -190,12 +194,23 @@ async fn keep_reading(mut reader: EngineReader, index: usize, shared: &SharedSta
     }
 }
 
-async fn keep_publishing(shared: &SharedState, cluster: &ClusterLinks) {
+async fn keep_publishing(
+    shared: &SharedState,
+    cluster: &ClusterLinks,
+    directory: &mut StateDirectory,
+    url: &str,
+) {
     loop {
         write_report(shared, cluster);
         tokio::time::sleep(PUBLISH_INTERVAL).await;
         shared.publish();
+        register(shared, directory, url);
     }
+}
+
+/// Stores the watcher's URL for commands. Paging does not need that, so a failure is only reported.
+fn register(shared: &SharedState, directory: &mut StateDirectory, url: &str) {
+    shared.set_error("store its address", directory.register(url).err().map(|error| error_chain(&error)));
 }
 
 /// Writes the incidents to the file that a replica on this machine reads, if one is configured.

@@ -74,8 +74,13 @@ pub(crate) async fn run(
         }
     }
 
+    let team = TeamDirectory::find(Some(&dir)).ok();
+    if let Some(file) = team.as_ref().and_then(TeamDirectory::watch_config) {
+        files::check_watch_file(&file, &mut report);
+    }
+
     cluster::check(&cluster, &mut report).await;
-    check_login(TeamDirectory::find(Some(&dir)).ok(), &mut report).await;
+    check_login(team, &mut report).await;
     report.print(output)
 }
 

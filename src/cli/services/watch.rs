@@ -4,7 +4,7 @@
 
 use std::{
     net::{SocketAddr, TcpListener},
-    path::PathBuf,
+    path::{Path, PathBuf},
 };
 
 use anyhow::anyhow;
@@ -115,6 +115,19 @@ pub(crate) async fn run(arguments: WatchArgs, output: CliOutput) -> Result<ExitC
     Ok(ExitCode::Done)
 }
 
+/// Reads a watcher's file, and the logins and destinations that it names, as `quorate watch` does at its start.
+pub(crate) fn check_file(path: &Path) -> anyhow::Result<()> {
+    let file = WatchFile::read(path)?;
+    file.read_delivery()?;
+    for engine in &file.engines {
+        engine.source.open()?;
+    }
+    if let Some(prometheus) = &file.prometheus {
+        prometheus.open()?;
+    }
+    Ok(())
+}
+
 pub(crate) fn default_state_dir() -> Option<PathBuf> {
     Some(quorate_client::user_directory("XDG_STATE_HOME", ".local/state")?.join("watch"))
 }
@@ -184,7 +197,8 @@ impl WatchArgs {
         if let Some(config) = beside {
             replica = replica.or_else(|| local_replica_url(config, metrics_to.as_deref()));
             metrics_to = metrics_to.or(replica.clone());
-            std::fs::create_dir_all(&config.data_dir).map_err(Failure::operation_error)?;
+            // If this fails, the watcher reports that it cannot write its report.
+            drop(std::fs::create_dir_all(&config.data_dir));
             report_file = Some(config.data_dir.join(REPORT_FILE));
         }
         let reach =

@@ -14,6 +14,7 @@ use crate::{
     common::files::read_replica_file,
     operate::console,
     output::{CliOutput, OutputFormat, Printed},
+    services::watch,
 };
 use quorate_api::watcher::REPORT_FILE;
 use quorate_client::{ClusterAccess, profile::Profile};
@@ -70,7 +71,13 @@ pub(crate) async fn run(arguments: UpArgs, output: CliOutput) -> Result<ExitCode
         check_default_metrics_url(&directory, &config, output)?;
     }
 
-    announce_watcher(&directory, &config.data_dir).map_err(Failure::operation_error)?;
+    // No write may keep the watcher from starting, because the disk can be full. That includes the output.
+    if let Err(error) = announce_watcher(&directory, &config.data_dir) {
+        drop(output.warn(format_args!(
+            "cannot update {REPORT_FILE} in {}, so the replica may not know whether it has a watcher: {error}",
+            config.data_dir.display()
+        )));
+    }
     let watch_flags = arguments.watch_flags();
     let metrics_url = arguments.metrics_to.unwrap_or_else(|| format!("http://{}", config.http));
     let client = arguments.client.client(std::slice::from_ref(&metrics_url))?.direct();
@@ -78,7 +85,7 @@ pub(crate) async fn run(arguments: UpArgs, output: CliOutput) -> Result<ExitCode
     let operator_key = Profile::read(&directory.profile()).ok().and_then(|profile| profile.operator_key);
     let access = cluster_access(&directory, operator_key);
     let polling = poll_metrics(&directory, &access, &config.data_dir, &client, &metrics_url);
-    super::init::print_how_to_select(&directory, output)?;
+    drop(super::init::print_how_to_select(&directory, output));
 
     let shutdown = tokio::spawn(wait_for_shutdown_request());
     let format = if output.format() == OutputFormat::Jsonl { "jsonl" } else { "human" };
@@ -124,7 +131,7 @@ fn check_default_metrics_url(
     }
     // The watcher still pages, but the policies that act on its gauges (the remedies) get no data.
     if directory.watch_config().is_some() {
-        output.warn("the replica has `tls` or `tokens`, so its remedies need --metrics-to, with --ca and --token-file")?;
+        drop(output.warn("the replica has `tls` or `tokens`, so its remedies need --metrics-to, with --ca and --token-file"));
     }
     Ok(())
 }
@@ -191,6 +198,10 @@ async fn start_console(
         output.event(&Printed(&console))?;
     } else {
         output.human_line(format_args!("the console's address is in {}", file.display()))?;
+    }
+    if let Some(Err(error)) = directory.watch_config().as_deref().map(watch::check_file) {
+        output.warn(format_args!("no pipeline is checked until you correct watch.toml: {error:#}"))?;
+        return Ok(console);
     }
     output.human_line("quorate is ready; its policies need about two minutes to get complete data")?;
     output.human_line(

@@ -6,7 +6,7 @@ use std::{
     collections::BTreeMap,
     fs::{self, File},
     io,
-    path::Path,
+    path::{Path, PathBuf},
 };
 
 use serde::{Deserialize, Serialize};
@@ -15,10 +15,11 @@ use super::{LOG_TARGET, StartError};
 use crate::{
     config::EngineName, fleet::FleetMemory, history::History, incidents::Incidents, resumes::Resumes,
 };
+use quorate_api::watcher::URL_FILE;
 use quorate_disk::FileLock;
 use quorate_engines::reader::Connector;
 use quorate_pager::{STATE_FILE, StateFile, host_name};
-use quorate_runtime::clock::wall_clock;
+use quorate_runtime::{clock::wall_clock, durable::replace_private_file};
 use quorate_types::Digest;
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -109,8 +110,45 @@ fn derive_sender_id(state_file: &Path, first_engine: Option<(&str, Option<&str>)
     format!("quorate/watch/{:.8}", Digest::of(identity.as_bytes()).to_string())
 }
 
+/// A watcher's state directory, which stays locked until this value is dropped.
+#[derive(Debug)]
+pub(super) struct StateDirectory {
+    path: PathBuf,
+    /// It is `None` while the disk is too full to create the lock file, which no other watcher can then hold.
+    lock: Option<FileLock>,
+}
+
+impl StateDirectory {
+    /// Creates and locks the directory. On a full disk, that is left to [`Self::register`].
+    pub(super) fn open(path: &Path) -> Result<Self, StartError> {
+        let lock = match lock(path) {
+            Ok(lock) => Some(lock),
+            Err(StartError::StateDirectory { source, .. })
+                if matches!(source.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) =>
+            {
+                None
+            }
+            Err(error) => return Err(error),
+        };
+        Ok(Self { path: path.to_owned(), lock })
+    }
+
+    /// Takes the lock and stores the `url` at which commands find this watcher, unless that is already done.
+    pub(super) fn register(&mut self, url: &str) -> Result<(), StartError> {
+        if self.lock.is_none() {
+            self.lock = Some(lock(&self.path)?);
+        }
+        let file = self.path.join(URL_FILE);
+        if fs::read(&file).is_ok_and(|stored| stored == url.as_bytes()) {
+            return Ok(());
+        }
+        replace_private_file(&file, url.as_bytes())
+            .map_err(|source| StartError::StateDirectory { path: self.path.clone(), source })
+    }
+}
+
 /// Creates the directory if needed, checks that it can be written, and keeps other processes out of it.
-pub(super) fn lock(directory: &Path) -> Result<FileLock, StartError> {
+fn lock(directory: &Path) -> Result<FileLock, StartError> {
     let acquire = || -> io::Result<_> {
         fs::create_dir_all(directory)?;
         let file = File::options()

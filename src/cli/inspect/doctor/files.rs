@@ -6,7 +6,7 @@ use std::{
 };
 
 use super::report::Report;
-use crate::common::files::read_replica_file;
+use crate::{common::files::read_replica_file, services::watch};
 use quorate_api::listener::ApiListener;
 use quorate_client::files::read_root;
 use quorate_config::{ReplicaConfig, key_file::read_secret_key};
@@ -67,6 +67,17 @@ pub(super) fn check_replica_file(file: &Path, report: &mut Report) -> Option<Rep
     report.otherwise_pass("config", format_args!("{} and the files that it names are valid", file.display()));
     warn_of_owner_keys(&config, report);
     Some(config)
+}
+
+/// Reports a failure if a team's watcher would not start with its file.
+pub(super) fn check_watch_file(file: &Path, report: &mut Report) {
+    if let Err(error) = watch::check_file(file) {
+        report.fail(
+            "config",
+            format_args!("the watcher cannot start: {error:#}"),
+            "correct watch.toml; `quorate config example --watch` explains every key",
+        );
+    }
 }
 
 /// Warns about each owner key in the directory of the replica's own key.
