@@ -3,7 +3,7 @@
 //! Invariant: no password appears on a command line, where other users could read it.
 
 use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
-use sqlx::AssertSqlSafe;
+use sqlx::PgConnection;
 use std::{
     env, io,
     path::{Path, PathBuf},
@@ -42,47 +42,45 @@ pub(crate) fn expected_url(directory: &TeamDirectory) -> Option<String> {
 }
 
 pub(crate) async fn require_unused(url: &str) -> Result<(), TeamError> {
-    let mut connection = DatabaseAddress::parse(url).map_err(TeamError::DatabaseUrl)?.connect().await?;
+    let mut connection = open_connection(url).await?;
     let query = sqlx::query_scalar("SELECT to_regclass('replica_meta') IS NOT NULL");
     if query.fetch_one(&mut connection).await? { Err(TeamError::DatabaseInUse) } else { Ok(()) }
 }
 
+async fn open_connection(url: &str) -> Result<PgConnection, TeamError> {
+    Ok(DatabaseAddress::parse(url).map_err(TeamError::DatabaseUrl)?.connect().await?)
+}
+
+/// Dumps the replica's schema, without the tables of other roles that the role in `url` may not read.
 pub(crate) async fn dump(url: &str, file: &Path) -> Result<(), TeamError> {
+    // The server builds the flags, so that it quotes the names. There are none before the replica has its tables.
+    let query =
+        "WITH own AS (SELECT relnamespace, relowner FROM pg_class WHERE oid = to_regclass('replica_meta'))
+        SELECT format('--schema=%s', relnamespace::regnamespace) FROM own
+        UNION ALL
+        SELECT format('--exclude-table=%s.%I', relnamespace::regnamespace, relname)
+        FROM own JOIN pg_class other USING (relnamespace)
+        WHERE other.relowner <> own.relowner AND NOT has_table_privilege(other.oid, 'SELECT')";
+    let selection: Vec<String> =
+        sqlx::query_scalar(query).fetch_all(&mut open_connection(url).await?).await?;
+
     let output = create_private(file, NOT_EXECUTABLE).map_err(at(file))?;
     let program = program_path("pg_dump");
-    let status = connect(&program, url).arg("--format=custom").stdout(output).status().await;
+    let status = connect(&program, url).arg("--format=custom").args(selection).stdout(output).status().await;
     require_success("pg_dump", status.map_err(at(&program))?)
 }
 
-/// Loads the replica's schema from the dump in `file` into the database at `url`, in one transaction. The
-/// dump's other objects, such as an administrator's extensions, are skipped, because the replica's role may
-/// be unable to create them.
+/// Loads the replica's tables from the dump in `file`, in one transaction, into the schema that a replica uses
+/// at `url`. The dump's other objects, such as an administrator's extensions, are skipped, because the
+/// replica's role may be unable to create them.
 pub(crate) async fn load(url: &str, file: &Path) -> Result<(), TeamError> {
     let (pg_restore, contents) = list_contents(file).await?;
     // The replica had not created its tables yet.
     let Some(schema) = contents.lines().find_map(parse_replica_schema) else { return Ok(()) };
 
-    // With `--schema`, pg_restore does not create the schema itself.
-    let mut connection = DatabaseAddress::parse(url).map_err(TeamError::DatabaseUrl)?.connect().await?;
-    // The server builds the statement, so that it quotes the name. There is no row if the schema exists.
-    let query = "SELECT format('CREATE SCHEMA %I', $1::text) WHERE to_regnamespace(quote_ident($1)) IS NULL";
-    let create_schema: Option<String> =
-        sqlx::query_scalar(query).bind(&schema).fetch_optional(&mut connection).await?;
-    if let Some(create_schema) = create_schema {
-        sqlx::query(AssertSqlSafe(create_schema)).execute(&mut connection).await?;
-    }
-
     // pg_restore writes a script for psql, so that `copy_script` can remove what an older server refuses.
     let mut script = Command::new(&pg_restore)
-        .args([
-            "--single-transaction",
-            "--no-owner",
-            "--no-privileges",
-            "--strict-names",
-            "--file=-",
-            "--schema",
-        ])
-        .arg(schema)
+        .args(["--no-owner", "--no-privileges", "--strict-names", "--file=-", "--schema", &schema])
         .arg(file)
         .stdout(Stdio::piped())
         .kill_on_drop(true)
@@ -90,16 +88,25 @@ pub(crate) async fn load(url: &str, file: &Path) -> Result<(), TeamError> {
         .map_err(at(&pg_restore))?;
     let psql = pg_restore.with_file_name("psql");
     let mut session = connect(&psql, url)
-        .args(["--no-psqlrc", "--quiet", "--set=ON_ERROR_STOP=1"])
+        .args(["--no-psqlrc", "--quiet", "--set=ON_ERROR_STOP=1", &format!("--set=source={schema}")])
         .stdin(Stdio::piped())
         .stdout(Stdio::null())
         .spawn()
         .map_err(at(&psql))?;
-    let (from, to) = script.stdout.take().zip(session.stdin.take()).expect("both are piped");
-    let copied = copy_script(from, to).await;
+    let (from, mut to) = script.stdout.take().zip(session.stdin.take()).expect("both are piped");
+    let send = async move {
+        to.write_all(include_bytes!("database/begin_load.sql")).await?;
+        copy_script(from, &mut to).await?;
+        let status = script.wait().await?;
+        // Only this file commits, so an incomplete script is rolled back.
+        if status.success() {
+            to.write_all(include_bytes!("database/finish_load.sql")).await?;
+        }
+        Ok::<_, io::Error>(status)
+    };
+    let sent = send.await;
     require_success("psql", session.wait().await.map_err(at(&psql))?)?;
-    require_success("pg_restore", script.wait().await.map_err(at(&pg_restore))?)?;
-    copied.map_err(at(file))
+    require_success("pg_restore", sent.map_err(at(file))?)
 }
 
 /// Returns the schema in a line of `pg_restore --list`, if that line is about the table `replica_meta`.
@@ -111,7 +118,7 @@ fn parse_replica_schema(line: &str) -> Option<String> {
 
 /// Copies the SQL script from `pg_restore` to `psql`, without `SET transaction_timeout`, which a server
 /// before version 17 would refuse.
-async fn copy_script(from: ChildStdout, mut to: ChildStdin) -> io::Result<()> {
+async fn copy_script(from: ChildStdout, to: &mut ChildStdin) -> io::Result<()> {
     let mut from = BufReader::new(from);
     let mut line = Vec::new();
     // The settings come before the first CREATE, so the rest is copied unchanged.
@@ -124,7 +131,7 @@ async fn copy_script(from: ChildStdout, mut to: ChildStdin) -> io::Result<()> {
             to.write_all(&line).await?;
         }
     }
-    tokio::io::copy_buf(&mut from, &mut to).await.map(drop)
+    tokio::io::copy_buf(&mut from, to).await.map(drop)
 }
 
 /// Returns the first installed `pg_restore` that is new enough for a dump, and its list of the dump's contents.
@@ -196,30 +203,52 @@ fn split_password(text: &str) -> (String, Option<String>) {
 
 #[cfg(test)]
 mod tests {
-    use sqlx::{Connection as _, PgConnection};
+    use sqlx::{AssertSqlSafe, Connection as _, PgConnection};
     use std::{fs, os::unix::fs::PermissionsExt as _};
 
     use super::{PrivatePostgres, dump, load, split_password, with_system_authorities};
 
     #[tokio::test]
-    async fn only_the_replicas_schema_is_loaded() -> Result<(), Box<dyn std::error::Error>> {
+    async fn only_the_replicas_tables_are_loaded_and_into_the_schema_that_it_uses()
+    -> Result<(), Box<dyn std::error::Error>> {
         let directory = tempfile::tempdir()?;
         // The server may run as another user.
         fs::set_permissions(directory.path(), fs::Permissions::from_mode(0o755))?;
         let server = PrivatePostgres::start(&directory.path().join("postgres")).await?;
-        server.ensure_database("restored").await?;
-        let tables =
-            "CREATE SCHEMA own; CREATE TABLE own.replica_meta AS SELECT 7 AS n; CREATE TABLE other ()";
-        sqlx::raw_sql(tables).execute(&mut PgConnection::connect(&server.url("postgres")).await?).await?;
-
+        let execute = async |url: &str, statements: &str| {
+            let statements = sqlx::raw_sql(AssertSqlSafe(statements.to_owned()));
+            statements.execute(&mut PgConnection::connect(url).await?).await
+        };
+        let setup = "CREATE ROLE own LOGIN; CREATE SCHEMA own AUTHORIZATION own;
+            CREATE TABLE other (); CREATE TABLE own.unreadable ();
+            SET ROLE own;
+            CREATE TABLE replica_meta AS SELECT 7 AS n;
+            CREATE FUNCTION twice(n int) RETURNS int RETURN 2 * n;
+            CREATE VIEW doubled AS SELECT twice(n) AS n FROM replica_meta";
+        execute(&server.url("postgres"), setup).await?;
         let file = directory.path().join("dump");
-        dump(&server.url("postgres"), &file).await?;
-        load(&server.url("restored"), &file).await?;
+        dump(&server.url("postgres").replace("user=quorate", "user=own"), &file).await?;
 
-        let query = sqlx::query_as("SELECT n, to_regclass('other') IS NULL FROM own.replica_meta");
-        let found: (i32, bool) =
-            query.fetch_one(&mut PgConnection::connect(&server.url("restored")).await?).await?;
-        assert_eq!(found, (7, true));
+        for (database, setup, schemas) in [
+            ("empty", "", "public"),
+            ("with_schema", "CREATE SCHEMA quorate", "public quorate"),
+            ("shared", "CREATE SCHEMA own; CREATE TABLE own.other ()", "own public"),
+            ("with_path", "ALTER DATABASE with_path SET search_path = own", "own public"),
+        ] {
+            server.ensure_database(database).await?;
+            let url = server.url(database);
+            execute(&url, setup).await?;
+            load(&url, &file).await?;
+
+            let query = sqlx::query_as(
+                "SELECT twice(n), to_regclass('other') IS NULL, (
+                    SELECT string_agg(nspname, ' ' ORDER BY nspname) FROM pg_namespace
+                    WHERE nspname !~ '^(pg|information)_'
+                ) FROM doubled, pg_tables WHERE tablename = 'replica_meta' AND schemaname = current_schema()",
+            );
+            let found: (i32, bool, String) = query.fetch_one(&mut PgConnection::connect(&url).await?).await?;
+            assert_eq!(found, (28, true, schemas.to_owned()), "{database}");
+        }
         Ok(server.stop().await?)
     }
 
