@@ -58,8 +58,7 @@ pub enum TeamError {
     CommitteeMember(usize),
     #[error(
         "nothing was restored, because the backup is older than the root of epoch {epoch} in {file}; restore a newer backup. If \
-         that root is from a trial restore, or there is no newer backup and the cluster still had one replica, move that file away \
-         (docs/recovery.md)"
+         there is no newer backup and the cluster still had one replica, move that file away (docs/recovery.md)"
     )]
     OlderThanRoot { epoch: Epoch, file: PathBuf },
     #[error("{url} returned {status}")]

@@ -30,7 +30,7 @@ use quorate_engines::SecretSource;
 use quorate_pager::StateFile;
 use quorate_replica::Membership;
 use quorate_runtime::{clock::wall_clock, config_file::ConfigText, durable::replace_file};
-use quorate_types::{Digest, Envelope, Epoch, UnixMillis};
+use quorate_types::{Envelope, Epoch, UnixMillis};
 
 /// Under another name than that of a new dump, later backups keep it.
 const UNLOADED_DUMP: &str = "unloaded-history.dump";
@@ -96,13 +96,13 @@ pub async fn restore(
     let epoch = membership.root.committee().epoch();
     let root_file = format!("root-{epoch}.json");
     copy.write(&root_file, membership.root.envelope().to_json())?;
+    repin_clients(copy, &membership.root, root_file)?;
 
     let replica = membership.root.root().replicas[0].clone();
     // The address changes with `--host`, or if an earlier restore of this archive used that flag.
     let has_moved = replica.address != archived_address || replica.api != archived.api;
     if has_moved && let Some(address) = replica.address {
         config.extend(peer_keys(&address, port_of(&address).parse().unwrap_or_default()));
-        repin_clients(copy, &membership.root, root_file)?;
     }
     copy.write(REPLICA_CONFIG, config.to_string())?;
     // The backup's open pages are then not sent again until fresh data confirms them.
@@ -143,8 +143,8 @@ async fn load_or_keep_dump(
     }
 }
 
-/// Makes the profile and the agent start from `root`, which is stored in `root_file`. The earlier roots would
-/// send them to the lost machine.
+/// Makes the profile and the agent start from `root`, which is stored in `root_file`. An earlier root could
+/// lead them to the lost machine, or to a cached successor from the restore of another backup.
 fn repin_clients(copy: &TeamDirectory, root: &VerifiedRoot, root_file: String) -> Result<(), TeamError> {
     let root_json = String::from_utf8_lossy(&root.envelope().to_json()).into_owned();
     replace_key(copy, PROFILE, "root", root_json)?;
@@ -211,7 +211,7 @@ fn replace_key(copy: &TeamDirectory, name: &str, key: &str, value: String) -> Re
 }
 
 /// Saves the root of a running deployment's profile for later restores. Commands save only its successors, and after a
-/// change of host the profile has the newest root itself.
+/// restore the profile has the newest root itself.
 pub fn remember_root(directory: &TeamDirectory) {
     if let Ok(pinned) = read_root(&directory.profile())
         && let Some(file) = roots_cache_file(&pinned).map(|file| file.with_extension("pinned.roots"))
@@ -222,7 +222,7 @@ pub fn remember_root(directory: &TeamDirectory) {
 }
 
 /// Returns the roots that this user's commands have seen, each with its file. A file is named after the root that a profile
-/// pins, which changes with the host, so all are read.
+/// pins, which changes with each restore, so all are read.
 fn cached_roots(any_root: &VerifiedRoot) -> impl Iterator<Item = (VerifiedRoot, PathBuf)> + use<> {
     let entries = roots_cache_file(any_root).and_then(|file| fs::read_dir(file.parent()?).ok());
     let files = entries.into_iter().flatten().flatten().map(|entry| entry.path());
@@ -257,10 +257,9 @@ struct NewAddresses<'a> {
     host: Option<&'a str>,
 }
 
-/// Moves the replica into a new epoch, in which its key has not signed anything yet. Each earlier restore of
-/// the same backup has started one epoch, so the replica first enters and closes those, using the roots in
-/// `known`. Returns the roots of all epochs that it entered. Fails if a known root does not continue from
-/// this backup.
+/// Moves the replica into an epoch that is later than every `known` root, so that its key has not signed
+/// anything there. It enters and closes the epochs in between. Returns the roots of all epochs that it entered.
+/// Fails if a known root shows a change since the backup that was not a restore.
 fn recover(
     member: &mut Membership,
     addresses: NewAddresses<'_>,
@@ -268,39 +267,36 @@ fn recover(
     owners: &[Signer],
 ) -> Result<Vec<Envelope>, TeamError> {
     let cluster = member.root.committee().cluster();
+    let mut later = Vec::from_iter(known.iter().filter(|(root, _)| root.committee().cluster() == cluster));
 
     let mut roots = Vec::new();
     loop {
         let next = close_epoch(member, addresses)?;
-        let Some((existing, file)) = first_root_from(known, cluster, next.epoch) else {
-            // No earlier restore has reached this epoch, so it gets a new root.
-            let signed = sign(&next, &member.root, owners)?;
-            member.enter_recovery_epoch(&signed.to_json())?;
-            roots.push(signed);
-            return Ok(roots);
-        };
-        // An earlier restore has signed a root. Follow it, so that no epoch gets two.
-        let continues_from_backup =
-            existing.root().prev == next.prev && existing.root().recovery == next.recovery;
-        if !continues_from_backup {
-            return Err(TeamError::OlderThanRoot { epoch: existing.committee().epoch(), file: file.clone() });
+        later.retain(|(root, _)| root.committee().epoch() >= next.epoch);
+        if let Some((root, file)) = later.iter().find(|(root, _)| !is_from_restore(root.root(), &next)) {
+            return Err(TeamError::OlderThanRoot { epoch: root.committee().epoch(), file: file.clone() });
         }
-        member.enter_recovery_epoch(&existing.envelope().to_json())?;
-        roots.push(existing.envelope().clone());
+        // Clients may already trust the root of an earlier restore of this backup, so reuse it.
+        let continues_from_backup = |root: &Root| root.prev == next.prev && root.recovery == next.recovery;
+        let signed = match later.iter().find(|(root, _)| continues_from_backup(root.root())) {
+            Some((existing, _)) => existing.envelope().clone(),
+            None => sign(&next, &member.root, owners)?,
+        };
+        member.enter_recovery_epoch(&signed.to_json())?;
+        roots.push(signed);
+        if later.is_empty() {
+            return Ok(roots);
+        }
     }
 }
 
-/// Returns the earliest of the `known` roots of this cluster that is for `epoch` or a later one, with its
-/// file.
-fn first_root_from(
-    known: &[(VerifiedRoot, PathBuf)],
-    cluster: Digest,
-    epoch: Epoch,
-) -> Option<&(VerifiedRoot, PathBuf)> {
-    known
-        .iter()
-        .filter(|(root, _)| root.committee().cluster() == cluster && root.committee().epoch() >= epoch)
-        .min_by_key(|(root, _)| root.committee().epoch())
+/// Returns whether a restore can have signed `root`: it is a recovery root with the same keys as `own`.
+fn is_from_restore(root: &Root, own: &Root) -> bool {
+    let key = |replica: &RootReplica| replica.keyid;
+    root.recovery.is_some()
+        && root.replicas.iter().map(key).eq(own.replicas.iter().map(key))
+        && root.owners == own.owners
+        && root.operators == own.operators
 }
 
 /// Closes the replica's epoch, and returns the unsigned root that continues from its state. `peer` is the

@@ -1,6 +1,162 @@
-//! Tests the commands that set a deployment up, which need no running one.
+//! Tests the commands that set up, start and restore a team's deployment, without an engine.
 
-use crate::harness::cluster::{quorate_command, temp_directory};
+use std::{
+    fs,
+    net::{Ipv4Addr, SocketAddr},
+    path::PathBuf,
+    process::{Child, Command, Output, Stdio},
+};
+use tempfile::TempDir;
+
+use crate::harness::{
+    cluster::{acquire_cluster_permit, free_ports, quorate_command, temp_directory},
+    http, poll_until_some,
+    processes::{Signal, send_signal},
+};
+
+/// A team whose engine is unreachable, in a home directory of its own.
+struct TestTeam {
+    home: TempDir,
+    directory: PathBuf,
+    base_port: u16,
+}
+
+/// A running `quorate up`, which is stopped when this value is dropped.
+struct Up(Child);
+
+/// A tmpfs, which is unmounted when this value is dropped.
+struct SmallDisk(PathBuf);
+
+impl TestTeam {
+    fn new() -> Self {
+        let home = temp_directory();
+        let directory = home.path().join("team");
+        Self { home, directory, base_port: free_ports(4) }
+    }
+
+    fn init(&self) {
+        let port = format!("--base-port={}", self.base_port);
+        self.succeed(&["init", "--engine=temporal", "--url=http://127.0.0.1:1", &port]);
+        let file = self.directory.join("watch.toml");
+        let text = fs::read_to_string(&file).expect("it exists");
+        fs::write(file, format!("http = '{}'\n{text}", self.watcher_address())).expect("it is writable");
+    }
+
+    fn watcher_address(&self) -> SocketAddr {
+        (Ipv4Addr::LOCALHOST, self.base_port + 3).into()
+    }
+
+    fn command(&self, words: &[&str]) -> Command {
+        let mut command = quorate_command();
+        command.env("HOME", self.home.path()).env("XDG_CACHE_HOME", self.home.path().join("cache"));
+        command.env("QUORATE_DIR", &self.directory).current_dir(self.home.path());
+        command.env_remove("KUBECONFIG").env_remove("KUBERNETES_SERVICE_HOST").args(words);
+        command
+    }
+
+    fn run(&self, words: &[&str]) -> Output {
+        self.command(words).output().expect("it runs")
+    }
+
+    fn succeed(&self, words: &[&str]) -> String {
+        let output = self.run(words);
+        assert!(output.status.success(), "{output:?}");
+        String::from_utf8(output.stdout).expect("it is text")
+    }
+
+    fn retry(&self, words: &[&str]) {
+        let succeeded = poll_until_some(|| self.run(words).status.success().then_some(()));
+        assert!(succeeded.is_some(), "{:?}", self.run(words));
+    }
+
+    fn up(&self) -> Up {
+        Up(self.command(&["up"]).stdout(Stdio::null()).stderr(Stdio::null()).spawn().expect("it runs"))
+    }
+}
+
+impl Drop for Up {
+    fn drop(&mut self) {
+        if matches!(self.0.try_wait(), Ok(None)) {
+            send_signal(self.0.id(), Signal::TERM);
+        }
+        drop(self.0.wait());
+    }
+}
+
+impl SmallDisk {
+    /// Returns `None` if this process is not allowed to mount one.
+    fn mount(path: PathBuf) -> Option<Self> {
+        fs::create_dir(&path).expect("its parent is writable");
+        let mounted =
+            Command::new("mount").args(["-t", "tmpfs", "-o", "size=1m", "tmpfs"]).arg(&path).output();
+        mounted.is_ok_and(|output| output.status.success()).then(|| Self(path))
+    }
+}
+
+impl Drop for SmallDisk {
+    fn drop(&mut self) {
+        drop(Command::new("umount").arg("--lazy").arg(&self.0).status());
+    }
+}
+
+#[test]
+fn up_runs_the_watcher_on_a_full_disk_and_the_rest_once_there_is_space() {
+    let _permit = acquire_cluster_permit();
+    let team = TestTeam::new();
+    let Some(disk) = SmallDisk::mount(team.directory.clone()) else { return };
+    team.init();
+    fs::write(disk.0.join("ballast"), vec![1; 2 << 20]).expect_err("the disk is smaller");
+
+    let mut up = team.up();
+    poll_until_some(|| {
+        assert_eq!(up.0.try_wait().expect("it is a child"), None);
+        http::get(team.watcher_address(), "/livez")
+    })
+    .expect("the watcher starts");
+
+    let grown = Command::new("mount").args(["-o", "remount,size=512m"]).arg(&disk.0).status();
+    assert!(grown.is_ok_and(|status| status.success()));
+    team.retry(&["stop", "--all"]);
+    team.retry(&["backup", "backup.tar"]);
+    poll_until_some(|| team.directory.join("watch/address.url").exists().then_some(()))
+        .expect("the watcher stores its address");
+}
+
+#[test]
+fn commands_work_after_restores_of_two_backups_in_any_order() {
+    let _permit = acquire_cluster_permit();
+    let team = TestTeam::new();
+    team.init();
+    let up = team.up();
+    team.retry(&["stop", "--all"]);
+    team.retry(&["backup", "monday.tar"]);
+    team.retry(&["stop", "--all", "--reason=later"]);
+    team.retry(&["backup", "tuesday.tar"]);
+    drop(up);
+    fs::copy(team.home.path().join("tuesday.tar"), team.home.path().join("copy.tar")).expect("it exists");
+
+    // The first restore is never started, so no client has seen its epoch.
+    team.succeed(&["restore", "tuesday.tar", "--dir=unused"]);
+    for (archive, epoch) in [("monday.tar", 2), ("tuesday.tar", 3), ("copy.tar", 4), ("monday.tar", 5)] {
+        fs::remove_dir_all(&team.directory).expect("it exists");
+        let restored = team.succeed(&["restore", archive]);
+        assert!(restored.contains(&format!("epoch {epoch},")), "{restored}");
+        let _up = team.up();
+        poll_until_some(|| team.directory.join("console.url").exists().then_some(())).expect("it starts");
+        team.succeed(&["resume", "--all", "--recovery-only"]);
+        team.succeed(&["stop", "--all"]);
+    }
+}
+
+#[test]
+fn doctor_names_an_unknown_key_of_the_watcher() {
+    let team = TestTeam::new();
+    team.init();
+    let file = team.directory.join("watch.toml");
+    fs::write(&file, fs::read_to_string(&file).expect("it exists") + "typo = 1\n").expect("it is writable");
+    let printed = String::from_utf8(team.run(&["doctor"]).stdout).expect("it is text");
+    assert!(printed.contains("the watcher cannot start") && printed.contains("typo"), "{printed}");
+}
 
 #[test]
 fn a_temporal_team_without_kubernetes_gets_only_a_watcher() {
@@ -21,21 +177,14 @@ fn a_temporal_team_without_kubernetes_gets_only_a_watcher() {
 
 #[test]
 fn up_and_check_name_a_missing_file_of_a_destination() {
-    let home = temp_directory();
-    let team = home.path().join("team");
-    let run = |words: &[&str]| {
-        let mut command = quorate_command();
-        command.env("HOME", home.path()).env("QUORATE_DIR", &team).current_dir(home.path());
-        command.env_remove("KUBECONFIG").env_remove("KUBERNETES_SERVICE_HOST");
-        command.args(words).output().expect("it runs")
-    };
-    assert!(run(&["init", "--engine=temporal", "--url=http://127.0.0.1:1"]).status.success());
-    let file = team.join("replica.toml");
-    let text = std::fs::read_to_string(&file).expect("it exists");
-    std::fs::write(&file, text + "[[destination]]\ntype = 'slack'\nurl_file = 'slack.url'\n")
+    let team = TestTeam::new();
+    team.init();
+    let file = team.directory.join("replica.toml");
+    let text = fs::read_to_string(&file).expect("it exists");
+    fs::write(&file, text + "[[destination]]\ntype = 'slack'\nurl_file = 'slack.url'\n")
         .expect("it is writable");
     for words in [&["check", "--strict", "team/replica.toml"][..], &["up"]] {
-        let output = run(words);
+        let output = team.run(words);
         assert_eq!(output.status.code(), Some(78), "{output:?}");
         let printed = [output.stdout, output.stderr].concat();
         assert!(String::from_utf8_lossy(&printed).contains("slack.url: cannot be read"), "{words:?}");
