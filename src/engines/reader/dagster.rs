@@ -6,7 +6,7 @@ mod instance;
 mod pools;
 mod runs;
 mod ticks;
-mod workspace;
+pub(super) mod workspace;
 
 use std::{collections::BTreeMap, num::NonZeroU16, sync::Mutex};
 

@@ -4,7 +4,7 @@
 
 use serde::Deserialize;
 
-use super::{Definition, argo, kubernetes, prefect, temporal};
+use super::{Definition, argo, dagster, kubernetes, prefect, temporal};
 use quorate_pipelines::{Pipeline, Runs};
 use quorate_types::UnixMillis;
 
@@ -19,6 +19,7 @@ struct Lists {
     executions: Vec<temporal::wire::Execution>,
     deployments: Vec<prefect::wire::Deployment>,
     flow_runs: Vec<prefect::wire::FlowRun>,
+    repositories: Vec<dagster::workspace::Repository>,
 }
 
 /// Translates one JSON object with lists of several engines. Each Schedule or deployment gets all runs of its engine.
@@ -47,6 +48,11 @@ pub fn translate_lists(json: &[u8], now: UnixMillis) -> Vec<(Definition, Pipelin
             deployment.into_definition("flow"),
             lists.flow_runs.iter().map(prefect::wire::FlowRun::to_run).collect(),
         );
+    }
+    for repository in lists.repositories {
+        for definition in repository.list_pipelines("location", now, now) {
+            add(definition, Runs::default());
+        }
     }
     pipelines
 }

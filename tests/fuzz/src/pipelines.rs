@@ -1,4 +1,5 @@
-//! Fuzzes what `quorate scan` reads: the engines' responses, the settings in tags, and the settings file.
+//! Fuzzes what `quorate scan` and `watch` read: the responses of engines and of Prometheus, the settings in tags,
+//! and the settings file.
 //!
 //! Invariant: any records get a verdict, and their pages and the ends of those alternate.
 
@@ -7,6 +8,7 @@ use serde_json::json;
 use crate::seeds::{Seed, seed};
 use quorate_engines::{airflow::reader::translate_responses, reader::translate_lists};
 use quorate_pipelines::{Notice, Settings, Status, judge, replay};
+use quorate_runtime::prometheus::{GaugeQuery, RecentSeries};
 use quorate_types::UnixMillis;
 use quorate_watch::WatchFile;
 
@@ -18,6 +20,7 @@ pub fn fuzz_pipelines(bytes: &[u8]) {
     if let Err(error) = file.and_then(|file| file.check_delivery()) {
         assert!(error.to_string().starts_with("fuzz.toml"), "an error names its file: {error}");
     }
+    read_query_results(bytes);
     for (definition, records) in
         translate_responses(bytes, NOW).into_iter().chain(translate_lists(bytes, NOW))
     {
@@ -29,6 +32,15 @@ pub fn fuzz_pipelines(bytes: &[u8]) {
         assert!(
             notices.filter(|notice| *notice != Notice::Warning).all(|notice| Some(notice) == expected.next())
         );
+    }
+}
+
+fn read_query_results(bytes: &[u8]) {
+    let Ok(response) = serde_json::from_slice(bytes) else { return };
+    for missing in [None, Some(0.0)] {
+        let query = GaugeQuery { name: "depth".to_owned(), expression: "depth".to_owned(), missing };
+        let values = query.read(&response, NOW, &mut RecentSeries::default()).unwrap_or_default();
+        assert!(values.values().all(|value| value.is_finite()), "a gauge is a finite number: {values:?}");
     }
 }
 
@@ -57,7 +69,17 @@ pub(crate) fn seeds() -> Vec<Seed> {
         "deployments": [{"id": "1", "name": "etl", "flow_id": "2", "schedules": [{"active": true, "schedule": {"interval": 60.0, "anchor_date": time}}]}],
         "flow_runs": [{"id": "3", "run_count": 1, "created": time, "auto_scheduled": true, "state": {"type": "FAILED", "timestamp": time}}],
     });
+    let tick = json!({"timestamp": 1_773_000_000.0, "status": "FAILURE", "error": {"message": "failed"}});
+    let state = json!({"status": "RUNNING", "schedule": {"start": 1_772_000_000.0, "cron": "0 2 * * *"}, "ticks": [tick]});
+    let dagster = json!({"repositories": [{
+        "name": "data", "jobs": [{"name": "etl", "tags": [{"key": "quorate/every", "value": "2d"}]}],
+        "schedules": [{"name": "nightly", "tags": [], "job": "etl", "cron": "0 2 * * *", "zone": "Europe/Berlin", "state": state}],
+        "sensors": [{"name": "files", "tags": [], "kind": "STANDARD", "targets": [{"name": "etl"}], "state": state}],
+    }]});
+    let series = json!({"metric": {"__name__": "depth", "queue": "a"}, "values": [[1_773_100_800, "1.5"]]});
     vec![
+        seed("pipelines", "dagster", dagster.to_string()),
+        seed("pipelines", "query", json!({"data": {"result": [series]}, "warnings": null}).to_string()),
         seed("pipelines", "lists", lists.to_string()),
         seed("pipelines", "responses", responses.to_string()),
         seed("pipelines", "settings", "[[pipeline]]\nname = \"etl_*\"\ndeadline = \"2h\"\nignore = false\n"),

@@ -51,7 +51,7 @@ enum Location {
 }
 
 #[derive(Deserialize)]
-struct Repository {
+pub(in crate::reader) struct Repository {
     name: String,
     jobs: Vec<Job>,
     schedules: Vec<Instigator>,
@@ -180,7 +180,12 @@ impl Tick {
 
 impl Repository {
     /// Returns one pipeline for each pair of a schedule or sensor and a job that it starts.
-    fn list_pipelines(&self, location: &str, loaded: UnixMillis, now: UnixMillis) -> Vec<Definition> {
+    pub(in crate::reader) fn list_pipelines(
+        &self,
+        location: &str,
+        loaded: UnixMillis,
+        now: UnixMillis,
+    ) -> Vec<Definition> {
         let mut pipelines = Vec::new();
         for instigator in self.schedules.iter().chain(&self.sensors) {
             for job in instigator.jobs() {
