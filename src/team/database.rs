@@ -77,6 +77,7 @@ pub(crate) async fn load(url: &str, file: &Path) -> Result<(), TeamError> {
     let (pg_restore, contents) = list_contents(file).await?;
     // The replica had not created its tables yet.
     let Some(schema) = contents.lines().find_map(parse_replica_schema) else { return Ok(()) };
+    require_right_to_create(url, &schema).await?;
 
     // pg_restore writes a script for psql, so that `copy_script` can remove what an older server refuses.
     let mut script = Command::new(&pg_restore)
@@ -107,6 +108,18 @@ pub(crate) async fn load(url: &str, file: &Path) -> Result<(), TeamError> {
     let sent = send.await;
     require_success("psql", session.wait().await.map_err(at(&psql))?)?;
     require_success("pg_restore", sent.map_err(at(file))?)
+}
+
+/// Checks that the role in `url` may create tables in `schema`, and the schema itself if it does not exist.
+async fn require_right_to_create(url: &str, schema: &str) -> Result<(), TeamError> {
+    let query = "SELECT format('GRANT CREATE ON DATABASE %I TO %I', current_database(), current_user)
+        WHERE to_regnamespace(quote_ident($1)) IS NULL AND NOT has_database_privilege(current_database(), 'CREATE')
+        UNION ALL
+        SELECT format('GRANT USAGE, CREATE ON SCHEMA %I TO %I', nspname, current_user) FROM pg_namespace
+        WHERE nspname = $1 AND NOT (has_schema_privilege(oid, 'USAGE') AND has_schema_privilege(oid, 'CREATE'))";
+    let grant =
+        sqlx::query_scalar(query).bind(schema).fetch_optional(&mut open_connection(url).await?).await?;
+    grant.map(TeamError::MissingGrant).map_or(Ok(()), Err)
 }
 
 /// Returns the schema in a line of `pg_restore --list`, if that line is about the table `replica_meta`.
@@ -206,7 +219,7 @@ mod tests {
     use sqlx::{AssertSqlSafe, Connection as _, PgConnection};
     use std::{fs, os::unix::fs::PermissionsExt as _};
 
-    use super::{PrivatePostgres, dump, load, split_password, with_system_authorities};
+    use super::{PrivatePostgres, TeamError, dump, load, split_password, with_system_authorities};
 
     #[tokio::test]
     async fn only_the_replicas_tables_are_loaded_and_into_the_schema_that_it_uses()
@@ -248,6 +261,19 @@ mod tests {
             );
             let found: (i32, bool, String) = query.fetch_one(&mut PgConnection::connect(&url).await?).await?;
             assert_eq!(found, (28, true, schemas.to_owned()), "{database}");
+        }
+
+        // A role that owns only its own schema needs one grant, which the error names.
+        execute(&server.url("postgres"), "CREATE ROLE narrow LOGIN").await?;
+        for (database, setup) in [("without_source", ""), ("with_source", "CREATE SCHEMA own")] {
+            server.ensure_database(database).await?;
+            let administrator = server.url(database);
+            execute(&administrator, &format!("CREATE SCHEMA AUTHORIZATION narrow; {setup}")).await?;
+            let url = administrator.replace("user=quorate", "user=narrow");
+            let Err(TeamError::MissingGrant(grant)) = load(&url, &file).await else { panic!("{database}") };
+            execute(&administrator, &grant).await?;
+            load(&url, &file).await?;
+            execute(&url, "SELECT FROM narrow.replica_meta").await?;
         }
         Ok(server.stop().await?)
     }

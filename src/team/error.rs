@@ -44,6 +44,11 @@ pub enum TeamError {
         "no installed pg_restore can read the dump, which needs one as new as the backup's pg_dump ({0})"
     )]
     UnreadableDump(String),
+    #[error(
+        "the tables are first created in the backup's schema, which this role may not do. Have an administrator run `{0}` \
+         in that database, delete the restored directory, and restore again"
+    )]
+    MissingGrant(String),
     #[error("the archive would be lost together with {0}; write it to another disk")]
     ArchiveInside(PathBuf),
     #[error(

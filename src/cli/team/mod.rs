@@ -88,6 +88,7 @@ impl From<TeamError> for Failure {
             | TeamError::Root(_) => ExitCode::Refused,
             TeamError::NoState
             | TeamError::UnreadableDump(_)
+            | TeamError::MissingGrant(_)
             | TeamError::NotWritten { .. }
             | TeamError::MetricsRefused { .. }
             | TeamError::Http(_)
