@@ -10,7 +10,7 @@ use std::{
     os::unix::fs::{MetadataExt as _, OpenOptionsExt as _},
     path::{Path, PathBuf},
 };
-use toml::{Table, Value, toml};
+use toml::{Value, toml};
 
 use crate::{
     TeamDirectory, TeamError,
@@ -21,6 +21,7 @@ use crate::{
         AGENT_CONFIG, CONSOLE_URL, DATABASE_URL, LOCK, LOST_AND_FOUND, OWNER_KEY, POSTGRES, POSTGRES_URL,
         REPLICA_CONFIG, REPLICA_DATA, REQUESTS, Staging, WATCH_CONFIG, create_private,
     },
+    edit::{remove_key, set_keys},
     error::at,
     restore::read_table,
 };
@@ -275,9 +276,8 @@ async fn dump_database(
 /// Copies the replica's key, roots, genesis and configuration into `copy`, under the names that they have in
 /// a team's directory. The copied configuration refers to those names.
 fn copy_identity(config: &ReplicaConfig, config_file: &Path, copy: &TeamDirectory) -> Result<(), TeamError> {
-    let text = text_file::read(config_file).map_err(at(config_file))?;
-    let mut settings: Table = ConfigText { file: &config_file.display().to_string(), text: &text }.parse()?;
-    settings.extend(toml! { data_dir = REPLICA_DATA });
+    let mut text = text_file::read(config_file).map_err(at(config_file))?;
+    let mut settings = toml! { data_dir = REPLICA_DATA };
     for (key, name, file) in [
         ("key_file", "replica.key", Some(&config.key_file)),
         ("root_file", "root.json", Some(&config.root_file)),
@@ -291,10 +291,11 @@ fn copy_identity(config: &ReplicaConfig, config_file: &Path, copy: &TeamDirector
     // The URL may contain a password, so it gets a file of its own.
     if let Some(url) = &config.database {
         copy.write(DATABASE_URL, url.reveal())?;
-        settings.remove("database_url");
+        text = remove_key(&text, "database_url");
         settings.insert("database_url_file".to_owned(), DATABASE_URL.into());
     }
-    copy.write(REPLICA_CONFIG, settings.to_string())
+    let source = ConfigText { file: &config_file.display().to_string(), text: &text };
+    copy.write(REPLICA_CONFIG, set_keys(source, &settings)?)
 }
 
 /// Copies the journals and the files beside them, and checks that the copy opens. Returns the size of the committee.

@@ -9,6 +9,7 @@ mod compression;
 mod create;
 mod database;
 mod directory;
+mod edit;
 mod engine;
 mod error;
 mod polling;

@@ -9,7 +9,7 @@ use std::{
     os::fd::AsFd as _,
     path::{Path, PathBuf},
 };
-use toml::Table;
+use toml::{Table, toml};
 
 use crate::{
     TeamDirectory, TeamError,
@@ -17,6 +17,7 @@ use crate::{
     create::peer_keys,
     database,
     directory::{AGENT_CONFIG, DATABASE_URL, OWNER_KEY, PROFILE, REPLICA_CONFIG, REPLICA_DATA, Staging},
+    edit::set_keys,
     error::at,
     unpacking::unpack_in_background,
 };
@@ -25,11 +26,11 @@ use quorate_config::{
     draft::{Draft, ROOT_LIFETIME},
     signer::Signer,
 };
-use quorate_documents::root::{Root, RootReplica, VerifiedRoot};
+use quorate_documents::root::{Root, RootReplica, Roots, VerifiedRoot};
 use quorate_engines::SecretSource;
 use quorate_pager::StateFile;
 use quorate_replica::Membership;
-use quorate_runtime::{clock::wall_clock, config_file::ConfigText, durable::replace_file};
+use quorate_runtime::{clock::wall_clock, config_file::ConfigText, durable::replace_file, text_file};
 use quorate_types::{Envelope, Epoch, UnixMillis};
 
 /// Under another name than that of a new dump, later backups keep it.
@@ -79,11 +80,11 @@ pub async fn restore(
     if replicas > 1 {
         return Err(TeamError::CommitteeMember(replicas));
     }
-    let mut config = read_table(&copy.join(REPLICA_CONFIG))?;
     if let Some(file) = &settings.database_url_file {
         copy.write(DATABASE_URL, SecretSource::File(file.clone()).read()?.expose())?;
-        config.insert("database_url_file".to_owned(), DATABASE_URL.into());
+        edit_file(copy, REPLICA_CONFIG, &toml! { database_url_file = DATABASE_URL })?;
     }
+    let config = read_table(&copy.join(REPLICA_CONFIG))?;
 
     // Earlier restores of this archive have recorded their recovery roots beside it.
     let roots_file = path.with_added_extension("roots");
@@ -94,17 +95,22 @@ pub async fn restore(
     let archived_address = archived.address.or(peer.map(str::to_owned));
     let roots = recover(&mut membership, addresses, &known_roots, &owners(copy, settings)?)?;
     let epoch = membership.root.committee().epoch();
-    let root_file = format!("root-{epoch}.json");
-    copy.write(&root_file, membership.root.envelope().to_json())?;
-    repin_clients(copy, &membership.root, root_file)?;
+    // Documents of an earlier epoch can only be verified with the roots in between.
+    let chain = membership.epochs.roots();
+    for root in chain.iter() {
+        copy.write(&root_file_name(root), root.envelope().to_json())?;
+    }
 
     let replica = membership.root.root().replicas[0].clone();
     // The address changes with `--host`, or if an earlier restore of this archive used that flag.
     let has_moved = replica.address != archived_address || replica.api != archived.api;
     if has_moved && let Some(address) = replica.address {
-        config.extend(peer_keys(&address, port_of(&address).parse().unwrap_or_default()));
+        edit_file(copy, REPLICA_CONFIG, &peer_keys(&address, port_of(&address).parse().unwrap_or_default()))?;
     }
-    copy.write(REPLICA_CONFIG, config.to_string())?;
+    // Otherwise the clients keep their root, so that commands still verify earlier documents without flags.
+    if has_moved || known_roots.iter().any(|(root, _)| is_on_another_branch(root, chain)) {
+        repin_clients(copy, &membership.root)?;
+    }
     // The backup's open pages are then not sent again until fresh data confirms them.
     for directory in [copy.join(REPLICA_DATA), copy.watch_state()] {
         StateFile::mark_as_restored(&directory).map_err(at(&directory))?;
@@ -143,12 +149,25 @@ async fn load_or_keep_dump(
     }
 }
 
-/// Makes the profile and the agent start from `root`, which is stored in `root_file`. An earlier root could
-/// lead them to the lost machine, or to a cached successor from the restore of another backup.
-fn repin_clients(copy: &TeamDirectory, root: &VerifiedRoot, root_file: String) -> Result<(), TeamError> {
+fn root_file_name(root: &VerifiedRoot) -> String {
+    format!("root-{}.json", root.committee().epoch())
+}
+
+/// Returns whether `root` is of the same cluster as `chain`, but not in it. The restore of another backup
+/// signs such a root.
+fn is_on_another_branch(root: &VerifiedRoot, chain: &Roots) -> bool {
+    let committee = root.committee();
+    committee.cluster() == chain.newest_root().committee().cluster()
+        && chain.committees().all(|own| own.root() != committee.root())
+}
+
+/// Makes the profile and the agent start from `root`. An earlier root could lead them to the lost machine, or
+/// to a cached successor from the restore of another backup.
+fn repin_clients(copy: &TeamDirectory, root: &VerifiedRoot) -> Result<(), TeamError> {
     let root_json = String::from_utf8_lossy(&root.envelope().to_json()).into_owned();
-    replace_key(copy, PROFILE, "root", root_json)?;
-    replace_key(copy, AGENT_CONFIG, "root_file", root_file)
+    let root_file = root_file_name(root);
+    edit_file(copy, PROFILE, &toml! { root = root_json })?;
+    edit_file(copy, AGENT_CONFIG, &toml! { root_file = root_file })
 }
 
 fn means_stdin(path: &Path) -> bool {
@@ -200,18 +219,19 @@ pub(crate) fn read_table(file: &Path) -> Result<Table, TeamError> {
     Ok(ConfigText { file: &file.display().to_string(), text: &text }.parse()?)
 }
 
-/// Sets a key in a file, if the archive has that file.
-fn replace_key(copy: &TeamDirectory, name: &str, key: &str, value: String) -> Result<(), TeamError> {
-    if !copy.join(name).exists() {
+/// Sets top-level keys in a file, if the archive has that file and a value differs.
+fn edit_file(copy: &TeamDirectory, name: &str, keys: &Table) -> Result<(), TeamError> {
+    let file = copy.join(name);
+    if !file.exists() {
         return Ok(());
     }
-    let mut keys = read_table(&copy.join(name))?;
-    keys.insert(key.to_owned(), value.into());
-    copy.write(name, keys.to_string())
+    let text = text_file::read(&file).map_err(at(&file))?;
+    let edited = set_keys(ConfigText { file: &file.display().to_string(), text: &text }, keys)?;
+    if edited == text { Ok(()) } else { copy.write(name, edited) }
 }
 
 /// Saves the root of a running deployment's profile for later restores. Commands save only its successors, and after a
-/// restore the profile has the newest root itself.
+/// restore the profile may have the newest root itself.
 pub fn remember_root(directory: &TeamDirectory) {
     if let Ok(pinned) = read_root(&directory.profile())
         && let Some(file) = roots_cache_file(&pinned).map(|file| file.with_extension("pinned.roots"))
@@ -222,7 +242,7 @@ pub fn remember_root(directory: &TeamDirectory) {
 }
 
 /// Returns the roots that this user's commands have seen, each with its file. A file is named after the root that a profile
-/// pins, which changes with each restore, so all are read.
+/// pins, which a restore can change, so all are read.
 fn cached_roots(any_root: &VerifiedRoot) -> impl Iterator<Item = (VerifiedRoot, PathBuf)> + use<> {
     let entries = roots_cache_file(any_root).and_then(|file| fs::read_dir(file.parent()?).ok());
     let files = entries.into_iter().flatten().flatten().map(|entry| entry.path());
