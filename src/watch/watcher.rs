@@ -1,7 +1,7 @@
 //! A running watcher: it reads its engines concurrently, passes the incidents to the pager, and serves them.
 //!
 //! Invariant: no error of an engine, a destination or the disk stops it once it has started, and a full disk does not
-//! keep it from starting.
+//! keep it from starting. One that has started without its lock stops if another watcher takes that first.
 
 mod engine;
 mod export;
@@ -13,7 +13,7 @@ mod shared;
 mod snapshot;
 mod state;
 
-use std::{net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
+use std::{convert::Infallible, future::pending, net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
 
 use futures_util::future::{join_all, join3};
 use tokio::{net::TcpListener, sync::watch};
@@ -25,12 +25,12 @@ use self::{
     state::{StateDirectory, WatchState},
 };
 pub use self::{export::MetricsTarget, replica::ReplicaAddress};
-use crate::config::{EngineSettings, PrometheusSettings};
+use crate::config::{EngineName, EngineSettings, PrometheusSettings};
 use quorate_api::{
     listener::{ApiListener, ListenerConfig, ListenerSetupError},
     watcher::WatcherReport,
 };
-use quorate_engines::AccessError;
+use quorate_engines::{AccessError, reader::Connector};
 use quorate_pager::PagerSettings;
 use quorate_pipelines::Override;
 use quorate_runtime::{
@@ -101,22 +101,40 @@ pub struct Watcher {
     directory: StateDirectory,
 }
 
+/// The parts of a watcher that are made from the files and variables that its settings name.
+struct OpenedSettings {
+    api: ApiListener,
+    connected: Vec<(EngineName, Connector)>,
+    prometheus: Option<(PrometheusClient, PrometheusSettings)>,
+}
+
+impl WatchSettings {
+    /// Makes the checks of [`Watcher::start`], except for the state directory and the address, which a running
+    /// watcher holds.
+    pub fn check(&self) -> Result<(), StartError> {
+        self.open().map(drop)
+    }
+
+    fn open(&self) -> Result<OpenedSettings, StartError> {
+        let api = ApiListener::open(&self.listener, self.http)?;
+        let prometheus = match &self.prometheus {
+            Some(settings) => Some((settings.open()?, settings.clone())),
+            None => None,
+        };
+        let mut connected = Vec::new();
+        for EngineSettings { name, source } in &self.engines {
+            let failure = |error| StartError::Engine { name: name.to_string(), source: Box::new(error) };
+            connected.push((name.clone(), source.open().map_err(failure)?));
+        }
+        Ok(OpenedSettings { api, connected, prometheus })
+    }
+}
+
 impl Watcher {
     /// Takes the state directory and the address, and continues to deliver the pages that were open. Reads no engine.
     pub async fn start(settings: WatchSettings) -> Result<Self, StartError> {
-        let WatchSettings { engines, overrides, prometheus, delivery, state_dir, http, listener, cluster } =
-            settings;
-        let mut connected = Vec::new();
-        for EngineSettings { name, source } in engines {
-            let failure = |error| StartError::Engine { name: name.to_string(), source: Box::new(error) };
-            let connector = source.open().map_err(failure)?;
-            connected.push((name, connector));
-        }
-        let prometheus = match prometheus {
-            Some(settings) => Some((settings.open()?, settings)),
-            None => None,
-        };
-        let api = ApiListener::open(&listener, http)?;
+        let OpenedSettings { api, connected, prometheus } = settings.open()?;
+        let WatchSettings { overrides, delivery, state_dir, http, listener, cluster, .. } = settings;
         let mut directory = StateDirectory::open(&state_dir)?;
         let socket = listen(http).await?;
         let url = listener.url(socket.local_addr().unwrap_or(http));
@@ -129,7 +147,7 @@ impl Watcher {
         }
         let snapshots = readers.iter().map(EngineReader::snapshot).collect();
         let shared = Arc::new(SharedState::start(snapshots, state, overrides, delivery, file));
-        register(&shared, &mut directory, &url);
+        register(&shared, &mut directory, &url)?;
         Ok(Self { shared, readers, prometheus, api, socket, url, cluster, directory })
     }
 
@@ -145,7 +163,10 @@ impl Watcher {
     }
 
     /// Runs until `shutdown` completes, and then sends what is due. Open pages stay open.
-    pub async fn run(self, shutdown: impl Future<Output = ()>) {
+    ///
+    /// Fails with [`StartError::InUse`] if it has started on a full disk, and another watcher has locked the state
+    /// directory since.
+    pub async fn run(self, shutdown: impl Future<Output = ()>) -> Result<(), StartError> {
         let Self { shared, readers, prometheus, api, socket, url, cluster, mut directory } = self;
         let (stop, stopped) = watch::channel(false);
         let routes = server::routes(Arc::clone(&shared), api.metrics());
@@ -163,11 +184,14 @@ impl Watcher {
         };
         tokio::select! {
             () = shutdown => {}
-            _ = join3(join_all(reading), querying, keep_publishing(&shared, &cluster, &mut directory, &url)) => {}
+            _ = join3(join_all(reading), querying, pending::<()>()) => {}
+            // The state file belongs to the other watcher, so this one does not wait to store its state.
+            Err(error) = keep_publishing(&shared, &cluster, &mut directory, &url) => return Err(error),
         }
         stop.send_replace(true);
         shared.pager.stop().await;
         drop(server.await);
+        Ok(())
     }
 }
 
@@ -199,18 +223,24 @@ async fn keep_publishing(
     cluster: &ClusterLinks,
     directory: &mut StateDirectory,
     url: &str,
-) {
+) -> Result<Infallible, StartError> {
     loop {
         write_report(shared, cluster);
         tokio::time::sleep(PUBLISH_INTERVAL).await;
         shared.publish();
-        register(shared, directory, url);
+        register(shared, directory, url)?;
     }
 }
 
-/// Stores the watcher's URL for commands. Paging does not need that, so a failure is only reported.
-fn register(shared: &SharedState, directory: &mut StateDirectory, url: &str) {
-    shared.set_error("store its address", directory.register(url).err().map(|error| error_chain(&error)));
+/// Stores the watcher's URL for commands. Paging does not need that, so a failure is only reported, unless another
+/// watcher has the directory.
+fn register(shared: &SharedState, directory: &mut StateDirectory, url: &str) -> Result<(), StartError> {
+    let error = directory.register(url).err();
+    if let Some(error @ StartError::InUse(_)) = error {
+        return Err(error);
+    }
+    shared.set_error("store its address", error.map(|error| error_chain(&error)));
+    Ok(())
 }
 
 /// Writes the incidents to the file that a replica on this machine reads, if one is configured.

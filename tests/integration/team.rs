@@ -21,7 +21,7 @@ struct TestTeam {
     base_port: u16,
 }
 
-/// A running `quorate up`, which is stopped when this value is dropped.
+/// A running `quorate up` or `quorate watch`, which is stopped when this value is dropped.
 struct Up(Child);
 
 /// A tmpfs, which is unmounted when this value is dropped.
@@ -89,7 +89,11 @@ impl SmallDisk {
         fs::create_dir(&path).expect("its parent is writable");
         let mounted =
             Command::new("mount").args(["-t", "tmpfs", "-o", "size=1m", "tmpfs"]).arg(&path).output();
-        mounted.is_ok_and(|output| output.status.success()).then(|| Self(path))
+        if mounted.is_ok_and(|output| output.status.success()) {
+            return Some(Self(path));
+        }
+        eprintln!("skipped: no disk can be mounted here");
+        None
     }
 }
 
@@ -123,6 +127,64 @@ fn up_runs_the_watcher_on_a_full_disk_and_the_rest_once_there_is_space() {
 }
 
 #[test]
+fn a_watcher_without_its_lock_exits_once_another_process_has_it() {
+    let team = TestTeam::new();
+    team.init();
+    let Some(disk) = SmallDisk::mount(team.home.path().join("disk")) else { return };
+    // An empty lock file needs no block, so the disk must be out of inodes.
+    let limit_inodes = |count: u32| {
+        let status = Command::new("mount").arg(format!("-oremount,nr_inodes={count}")).arg(&disk.0).status();
+        assert!(status.is_ok_and(|status| status.success()));
+    };
+    limit_inodes(1);
+    let mut command = team.command(&["watch", "--config=team/watch.toml", "--state-dir=disk"]);
+    let mut watcher = Up(command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().expect("it runs"));
+    poll_until_some(|| http::get(team.watcher_address(), "/livez")).expect("the watcher starts");
+
+    send_signal(watcher.0.id(), Signal::STOP);
+    limit_inodes(100);
+    let lock = fs::File::create(disk.0.join(quorate_disk::LOCK_FILE)).expect("there are inodes");
+    let _lock = quorate_disk::FileLock::try_acquire(&lock).expect("it can be locked").expect("it is free");
+    send_signal(watcher.0.id(), Signal::CONT);
+    let status = poll_until_some(|| watcher.0.try_wait().expect("it is a child")).expect("it exits");
+    assert_eq!(status.code(), Some(1));
+}
+
+#[test]
+fn a_restore_keeps_the_users_text_and_repins_only_after_a_move() {
+    let _permit = acquire_cluster_permit();
+    let team = TestTeam::new();
+    team.init();
+    let names = ["replica.toml", "profile.toml", "agent.toml"];
+    let read = |directory: &str, name: &str| {
+        fs::read_to_string(team.home.path().join(directory).join(name)).expect("it exists")
+    };
+    for name in names {
+        fs::write(team.directory.join(name), read("team", name) + "# my note\n").expect("it is writable");
+    }
+    let up = team.up();
+    team.retry(&["stop", "--all"]);
+    team.retry(&["backup", "backup.tar"]);
+    drop(up);
+
+    // A second restore of one archive continues the chain of the first.
+    for directory in ["first", "second"] {
+        team.succeed(&["restore", "backup.tar", "--dir", directory]);
+        for name in names {
+            assert_eq!(read(directory, name), read("team", name));
+        }
+    }
+    team.succeed(&["restore", "backup.tar", "--dir=moved", "--host=localhost"]);
+    for name in names {
+        assert_ne!(read("moved", name), read("team", name));
+        assert!(read("moved", name).ends_with("# my note\n"), "{name}");
+    }
+    for epoch in 1..=4 {
+        read("moved", &format!("root-{epoch}.json"));
+    }
+}
+
+#[test]
 fn commands_work_after_restores_of_two_backups_in_any_order() {
     let _permit = acquire_cluster_permit();
     let team = TestTeam::new();
@@ -149,13 +211,23 @@ fn commands_work_after_restores_of_two_backups_in_any_order() {
 }
 
 #[test]
-fn doctor_names_an_unknown_key_of_the_watcher() {
+fn doctor_fails_for_a_watcher_that_cannot_start_and_warns_of_an_unset_variable() {
     let team = TestTeam::new();
     team.init();
-    let file = team.directory.join("watch.toml");
-    fs::write(&file, fs::read_to_string(&file).expect("it exists") + "typo = 1\n").expect("it is writable");
-    let printed = String::from_utf8(team.run(&["doctor"]).stdout).expect("it is text");
-    assert!(printed.contains("the watcher cannot start") && printed.contains("typo"), "{printed}");
+    let engine = "[[engine]]\ntype = 'airflow'\nurl = 'http://127.0.0.1:1'\n";
+    let (failure, warning) = ("the watcher cannot start", "only partly checked");
+    for (text, outcome, cause) in [
+        (format!("typo = 1\n{engine}"), failure, "typo"),
+        (String::new(), failure, "no [[engine]]"),
+        (format!("tokens = 'absent'\n{engine}"), failure, "absent"),
+        (format!("tls_certificate = 'absent'\ntls_key = 'absent'\n{engine}"), failure, "absent"),
+        (format!("heartbeat_url_env = 'UNSET_URL'\n{engine}"), warning, "UNSET_URL"),
+        (format!("{engine}user = 'viewer'\npassword_env = 'UNSET_PASSWORD'\n"), warning, "UNSET_PASSWORD"),
+    ] {
+        fs::write(team.directory.join("watch.toml"), text).expect("it is writable");
+        let printed = String::from_utf8(team.run(&["doctor"]).stdout).expect("it is text");
+        assert!(printed.contains(outcome) && printed.contains(cause), "{printed}");
+    }
 }
 
 #[test]

@@ -14,7 +14,7 @@ use quorate_engines::{
 };
 
 /// The engine that `scan` or `watch` reads.
-#[derive(Debug, clap::Args)]
+#[derive(Debug, Default, clap::Args)]
 #[command(next_help_heading = "Engine connection")]
 pub(crate) struct EngineSourceArgs {
     /// URL of the engine's web interface, with its path prefix if it has one [default for Kubernetes and Argo: the API
@@ -36,7 +36,7 @@ pub(crate) struct EngineSourceArgs {
     proxy: ProxyArgs,
 }
 
-#[derive(Debug, clap::Args)]
+#[derive(Debug, Default, clap::Args)]
 pub(crate) struct EngineLoginArgs {
     /// File containing a bearer token
     #[arg(long, value_name = "FILE", conflicts_with = "user", requires = "url")]
@@ -55,7 +55,7 @@ pub(crate) struct EngineLoginArgs {
     pub(crate) in_clear: bool,
 }
 
-#[derive(Debug, clap::Args)]
+#[derive(Debug, Default, clap::Args)]
 pub(crate) struct ProxyArgs {
     /// File with extra headers for a proxy in front of the engine, one `Name: value` on each line
     #[arg(long, value_name = "FILE", requires = "url")]

@@ -9,7 +9,9 @@ use std::path::{Path, PathBuf};
 
 use self::report::Report;
 use crate::{
-    ExitCode, Failure, common::connection::ClusterFlags, common::profile::selects_team, output::CliOutput,
+    ExitCode, Failure,
+    common::{connection::ClusterFlags, files::read_replica_file, profile::selects_team},
+    output::CliOutput,
 };
 use quorate_client::files::read_root;
 use quorate_config::PolicyFile;
@@ -75,8 +77,11 @@ pub(crate) async fn run(
     }
 
     let team = TeamDirectory::find(Some(&dir)).ok();
-    if let Some(file) = team.as_ref().and_then(TeamDirectory::watch_config) {
-        files::check_watch_file(&file, &mut report);
+    // The watcher reads the replica's file too, whose errors are reported above.
+    if let Some(team) = &team
+        && read_replica_file(&team.replica_file()).is_ok()
+    {
+        files::check_watcher(team, &mut report);
     }
 
     cluster::check(&cluster, &mut report).await;

@@ -4,7 +4,7 @@
 
 use std::{
     net::{SocketAddr, TcpListener},
-    path::{Path, PathBuf},
+    path::PathBuf,
 };
 
 use anyhow::anyhow;
@@ -27,6 +27,7 @@ use quorate_runtime::{
     lifecycle::{notify_ready, wait_for_shutdown_request},
     telemetry::{self, TelemetryConfig},
 };
+use quorate_team::TeamDirectory;
 use quorate_watch::{
     ClusterLinks, DEFAULT_WATCH_ADDRESS, EngineName, EngineSettings, MetricsTarget, ReplicaAddress,
     StartError, WatchFile, WatchSettings, Watcher,
@@ -50,7 +51,7 @@ Exit codes: 0 shut down on request, 1 its state or its address is in use, 2 usag
 that cannot be read causes a page, and no exit.";
 
 /// Page for each broken pipeline in an engine, with a read-only login
-#[derive(Debug, clap::Args)]
+#[derive(Debug, Default, clap::Args)]
 #[command(after_help = HELP_EXAMPLES)]
 pub(crate) struct WatchArgs {
     /// The engine to watch
@@ -85,6 +86,16 @@ pub(crate) struct WatchArgs {
 /// Runs the watcher until shutdown is requested.
 pub(crate) async fn run(arguments: WatchArgs, output: CliOutput) -> Result<ExitCode, Failure> {
     let settings = arguments.into_settings()?;
+    if settings.prometheus.is_some() && settings.cluster.metrics_to.is_none() {
+        return Err(Failure::config_error(anyhow!(
+            "the file has queries, but no place to post their gauges"
+        ))
+        .with_hint("set `metrics_to` to the URL of a replica or a relay"));
+    }
+    if let Some(data_dir) = settings.cluster.report_file.as_ref().and_then(|file| file.parent()) {
+        // If this fails, the watcher reports that it cannot write its report.
+        drop(std::fs::create_dir_all(data_dir));
+    }
     // Only a watcher under `quorate up` writes a report for a replica.
     let runs_beside_replica = settings.cluster.report_file.is_some();
     if runs_beside_replica && settings.delivery.has_heartbeat() {
@@ -95,13 +106,7 @@ pub(crate) async fn run(arguments: WatchArgs, output: CliOutput) -> Result<ExitC
     }
     let config = TelemetryConfig { service_instance: "watch".to_owned(), ..TelemetryConfig::default() };
     let telemetry = telemetry::init(&config).map_err(Failure::usage_error)?;
-    let watcher = Watcher::start(settings).await.map_err(|error| match error {
-        StartError::InUse(_) | StartError::Listen(_) => Failure::operation_error(error),
-        StartError::Engine { .. }
-        | StartError::Prometheus(_)
-        | StartError::StateDirectory { .. }
-        | StartError::Listener(_) => Failure::config_error(error),
-    })?;
+    let watcher = Watcher::start(settings).await.map_err(start_failure)?;
     // A closed terminal must not stop the pages.
     drop(output.human_line(format_args!("watching, and listening on {}", watcher.url())));
     if !watcher.has_destinations() {
@@ -110,22 +115,32 @@ pub(crate) async fn run(arguments: WatchArgs, output: CliOutput) -> Result<ExitC
         ));
     }
     notify_ready();
-    watcher.run(wait_for_shutdown_request()).await;
+    let result = watcher.run(wait_for_shutdown_request()).await;
     telemetry.shutdown().await;
-    Ok(ExitCode::Done)
+    result.map(|()| ExitCode::Done).map_err(start_failure)
 }
 
-/// Reads a watcher's file, and the logins and destinations that it names, as `quorate watch` does at its start.
-pub(crate) fn check_file(path: &Path) -> anyhow::Result<()> {
-    let file = WatchFile::read(path)?;
-    file.read_delivery()?;
-    for engine in &file.engines {
-        engine.source.open()?;
+/// Reads the files and variables that a team's watcher reads at its start, if the team has one. The flags of
+/// `quorate up` are unknown here, so queries without `metrics_to` pass.
+pub(crate) fn check_team_watcher(team: &TeamDirectory) -> Result<(), Failure> {
+    let Some(config) = team.watch_config() else { return Ok(()) };
+    let arguments = WatchArgs {
+        config: Some(config),
+        state_dir: Some(team.watch_state()),
+        beside: Some(team.replica_file()),
+        ..WatchArgs::default()
+    };
+    arguments.into_settings()?.check().map_err(start_failure)
+}
+
+fn start_failure(error: StartError) -> Failure {
+    match error {
+        StartError::InUse(_) | StartError::Listen(_) => Failure::operation_error(error),
+        StartError::Engine { .. }
+        | StartError::Prometheus(_)
+        | StartError::StateDirectory { .. }
+        | StartError::Listener(_) => Failure::config_error(error),
     }
-    if let Some(prometheus) = &file.prometheus {
-        prometheus.open()?;
-    }
-    Ok(())
 }
 
 pub(crate) fn default_state_dir() -> Option<PathBuf> {
@@ -155,12 +170,6 @@ impl WatchArgs {
             beside = Some(config);
         }
         let cluster = self.link_to_cluster(&file, beside.as_ref())?;
-        if file.prometheus.is_some() && cluster.metrics_to.is_none() {
-            return Err(Failure::config_error(anyhow!(
-                "the file has queries, but no place to post their gauges"
-            ))
-            .with_hint("set `metrics_to` to the URL of a replica or a relay"));
-        }
 
         let state_dir = self.state_dir.or(file.state_dir).or_else(default_state_dir);
         let state_dir = state_dir.ok_or_else(|| {
@@ -197,8 +206,6 @@ impl WatchArgs {
         if let Some(config) = beside {
             replica = replica.or_else(|| local_replica_url(config, metrics_to.as_deref()));
             metrics_to = metrics_to.or(replica.clone());
-            // If this fails, the watcher reports that it cannot write its report.
-            drop(std::fs::create_dir_all(&config.data_dir));
             report_file = Some(config.data_dir.join(REPORT_FILE));
         }
         let reach =

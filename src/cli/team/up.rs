@@ -199,7 +199,7 @@ async fn start_console(
     } else {
         output.human_line(format_args!("the console's address is in {}", file.display()))?;
     }
-    if let Some(Err(error)) = directory.watch_config().as_deref().map(watch::check_file) {
+    if let Err(Failure::Told { error, .. }) = watch::check_team_watcher(directory) {
         output.warn(format_args!("no pipeline is checked until you correct watch.toml: {error:#}"))?;
         return Ok(console);
     }

@@ -114,7 +114,7 @@ fn derive_sender_id(state_file: &Path, first_engine: Option<(&str, Option<&str>)
 #[derive(Debug)]
 pub(super) struct StateDirectory {
     path: PathBuf,
-    /// It is `None` while the disk is too full to create the lock file, which no other watcher can then hold.
+    /// It is `None` while the disk is too full to create the lock file.
     lock: Option<FileLock>,
 }
 

@@ -6,12 +6,13 @@ use std::{
 };
 
 use super::report::Report;
-use crate::{common::files::read_replica_file, services::watch};
+use crate::{Failure, common::files::read_replica_file, services::watch};
 use quorate_api::listener::ApiListener;
 use quorate_client::files::read_root;
 use quorate_config::{ReplicaConfig, key_file::read_secret_key};
 use quorate_explain::text::format_count;
 use quorate_runtime::{causes::error_chain, secret_file::open_secret};
+use quorate_team::TeamDirectory;
 
 const SECRET_EXTENSIONS: [&str; 4] = ["key", "token", "password", "url"];
 
@@ -69,12 +70,23 @@ pub(super) fn check_replica_file(file: &Path, report: &mut Report) -> Option<Rep
     Some(config)
 }
 
-/// Reports a failure if a team's watcher would not start with its file.
-pub(super) fn check_watch_file(file: &Path, report: &mut Report) {
-    if let Err(error) = watch::check_file(file) {
+/// Reports a failure if a team's watcher would not start with its file. An unset variable is only a warning,
+/// because the service's environment may have it.
+pub(super) fn check_watcher(team: &TeamDirectory, report: &mut Report) {
+    let Err(Failure::Told { error, .. }) = watch::check_team_watcher(team) else { return };
+    let error = format!("{error:#}");
+    // The error for a destination or the heartbeat has only text, and no variant to match.
+    let is_variable_unset = error.contains(" variable ") && error.contains(" is not set");
+    if is_variable_unset {
+        report.warn(
+            "config",
+            format_args!("watch.toml is only partly checked: {error}"),
+            "check that the service has this variable, and set it here to check the rest",
+        );
+    } else {
         report.fail(
             "config",
-            format_args!("the watcher cannot start: {error:#}"),
+            format_args!("the watcher cannot start: {error}"),
             "correct watch.toml; `quorate config example --watch` explains every key",
         );
     }
