@@ -9,7 +9,10 @@ use std::{
     hash::{DefaultHasher, Hash, Hasher as _},
 };
 
-use crate::point::{BatchPoint, SampleValue, UnixNanos};
+use crate::{
+    point::{BatchPoint, SampleValue, UnixNanos},
+    series::SERIES_IDLE_TIMEOUT,
+};
 use quorate_documents::observation::time_unit::TimeUnit;
 use quorate_types::{Millis, Quantity, UnixMillis, WindowIndex};
 
@@ -188,8 +191,12 @@ pub(crate) struct Exports {
     failing: BTreeMap<SenderId, FailingTarget>,
     /// The targets that were removed in the newest closed window.
     removed: BTreeSet<SenderId>,
-    /// The senders whose series depend on another one's failing scrapes, each with that one.
+    /// The senders whose series come from another one's failing scrapes, as with `honor_labels`, each with that one.
     scraped_through: BTreeMap<SenderId, SenderId>,
+    /// When each sender left whose successor may be a target that has never been scraped.
+    replaced: BTreeMap<SenderId, UnixMillis>,
+    /// The newest failed scrape of such a successor.
+    successor_failed_at: UnixMillis,
     /// The export that was recorded last, which the next point usually belongs to.
     last: (SenderId, UnixNanos),
     limit: usize,
@@ -204,6 +211,8 @@ impl Exports {
             failing: BTreeMap::new(),
             removed: BTreeSet::new(),
             scraped_through: BTreeMap::new(),
+            replaced: BTreeMap::new(),
+            successor_failed_at: UnixMillis::ZERO,
             last: (SenderId::UNKNOWN, UnixNanos::ZERO),
             limit,
         }
@@ -351,23 +360,28 @@ impl Exports {
         }
     }
 
-    /// Links the senders that have `left` to a target that was added recently, and has never been scraped.
+    /// Records the senders that have `left`. Each counts as failing for as long as some target that was added
+    /// shortly before, or since, has never been scraped.
     ///
-    /// A deploy removes the old pod, and its successor may have the same values. Without this link, a sum
-    /// would seem exact and too low. A target that is always down replaces nothing, so it does not count.
-    pub(crate) fn link_to_failing_successor(&mut self, left: BTreeSet<SenderId>, now: UnixMillis) {
-        let added = self.failing.iter().filter_map(|(sender, target)| Some((target.added_at?, *sender)));
-        let newest = added.max().filter(|(added_at, _)| now.since(*added_at) <= MAX_DEPLOY_TIME);
-        let Some((_, successor)) = newest else { return };
-        for sender in left.into_iter().take(self.limit.saturating_sub(self.scraped_through.len())) {
-            self.scraped_through.entry(sender).or_insert(successor);
-        }
+    /// A deploy removes the old pod, and its successor may have the same values. A sum without both would
+    /// seem exact and too low.
+    pub(crate) fn await_successors(&mut self, left: BTreeSet<SenderId>, now: UnixMillis) {
+        let added = self.failing.values().filter_map(|target| Some((target.added_at?, target.failed_at)));
+        let Some((added_at, failed_at)) = added.max() else { return self.replaced.clear() };
+        self.successor_failed_at = failed_at;
+        let capacity = self.limit.saturating_sub(self.replaced.len());
+        self.replaced.extend(left.into_iter().take(capacity).map(|sender| (sender, now)));
+        self.replaced.retain(|_, left_at| {
+            left_at.since(added_at) <= MAX_DEPLOY_TIME && now.since(*left_at) <= SERIES_IDLE_TIMEOUT
+        });
     }
 
-    /// Returns the time of a sender's newest scrape, if it failed.
+    /// Returns the time of a sender's newest scrape, if it failed, or else that of its successor.
     pub(crate) fn failed_scrape(&self, sender: SenderId, failed: &FailedScrapes) -> Option<UnixMillis> {
         let own = self.failing.get(&sender).map(|target| &target.failed_at);
-        own.or_else(|| failed.get(self.scraped_through.get(&sender)?)).copied()
+        own.or_else(|| failed.get(self.scraped_through.get(&sender)?))
+            .or_else(|| self.replaced.contains_key(&sender).then_some(&self.successor_failed_at))
+            .copied()
     }
 
     /// Remembers a closed window's exports, and forgets the senders that have not exported since `since`.

@@ -185,9 +185,11 @@ fn a_maximum_does_not_recover_while_the_successor_of_its_bad_target_cannot_be_sc
     let starting: Scrape<'_> = ("successor", &[("up", 0)]);
     for has_instance_label in [true, false] {
         let mut pages = Pages { has_instance_label, ..Pages::new("depth", "max") };
+        let later: Scrape<'_> = ("later", &[("up", 0)]);
         pages.run(30, &[BUSY, HEALTHY]).run(2, &[BUSY, HEALTHY, starting]);
-        pages.run(1, &[("busy", &[("up", STALE), ("depth", STALE)]), HEALTHY, starting]);
-        pages.run(40, &[HEALTHY, starting]);
+        pages.run(1, &[("busy", &[("up", STALE), ("depth", STALE)]), HEALTHY, starting, later]);
+        // A later pod that starts well does not show the first one's values.
+        pages.run(40, &[HEALTHY, starting, ("later", &[("up", 1), ("depth", 1)])]);
         assert_eq!(pages.endings, [], "{has_instance_label}");
         pages.run(30, &[HEALTHY, ("successor", &[("up", 1), ("depth", 1)])]);
         assert_eq!(pages.endings.first(), Some(&Ending::Recovered), "{has_instance_label}");
@@ -208,6 +210,16 @@ fn a_series_that_ended_during_an_outage_of_the_relay_ends_its_page() {
     pages.send(BUSY, 30);
     pages.run(30, &[without_series]);
     assert_eq!(pages.endings.first(), Some(&Ending::Removed));
+}
+
+#[test]
+fn a_scrape_that_began_to_fail_during_an_outage_of_the_relay_ends_no_page() {
+    let down: Scrape<'_> = ("busy", &[("up", 0), ("scrape_duration_seconds", 1)]);
+    let mut pages = Pages::new("depth", "last");
+    pages.run(30, &[BUSY]).run(100, &[]);
+    pages.send(("busy", &[("up", 0), ("depth", STALE)]), 31);
+    pages.run(60, &[down]);
+    assert_eq!(pages.endings, []);
 }
 
 #[test]

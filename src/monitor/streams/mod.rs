@@ -198,7 +198,7 @@ impl SenderStreams {
         if closing.has_quota {
             let left = markers().filter(|marker| !self.has_exported_with(*marker, closing, &exports));
             let left = left.map(|(sender, _)| sender).collect();
-            self.exports.link_to_failing_successor(left, closing.end());
+            self.exports.await_successors(left, closing.end());
         }
         exports
     }
@@ -231,7 +231,10 @@ impl SenderStreams {
     ) {
         let mut ended = BTreeSet::new();
         for (key, at) in &samples.ended {
-            if self.has_exported_with((key.sender, at.to_millis()), closing, exports) {
+            // A Collector exports the duration of a failed scrape too, as if the target had sent it.
+            let is_failing = self.exports.failed_scrape(key.sender, closing.failed_scrapes).is_some()
+                || closing.failed_scrapes.contains_key(&key.sender);
+            if !is_failing && self.has_exported_with((key.sender, at.to_millis()), closing, exports) {
                 ended.insert(key.series);
             }
         }

@@ -84,8 +84,6 @@ fn a_removed_target_is_unreachable_while_its_successor_cannot_be_scraped() {
             lacks_a_target(&monitor)
         };
         let omitted = Vec::from_iter((0..150).filter(is_omitted));
-        // A target's recovery takes effect one window later.
-        let expected = if expected.is_empty() { expected } else { expected.start..expected.end + 1 };
         assert_eq!(omitted, Vec::from_iter(expected), "{what}");
     }
 }
