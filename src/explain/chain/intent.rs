@@ -51,7 +51,10 @@ impl ChainWalk<'_> {
         let state = self.cycle.state();
         let Some(action) = &self.policy.action else { return false };
         let Some(plan) = state.newest_plan(&action.target).map(|plan| plan.document()) else { return false };
+        // A person may have resumed the target and paused it again, which makes no plan.
+        let is_persons_pause = plan.desired == DesiredState::Paused {} && !self.has_paused_its_target();
         plan.reason == PlanReason::Fallback
+            && !is_persons_pause
             && self.target_state() == Some(plan.desired)
             && state.policy_of_plan(plan).is_some_and(|author| author.name == self.policy.name)
             && self.deliberate_hold(action).is_none()

@@ -13,6 +13,7 @@ use quorate_documents::{
     policy::{ActionKind, Condition},
     reading::IndicatorReading,
 };
+use quorate_knowledge::proposal::Proposal;
 use quorate_paging::Ending;
 use quorate_types::UnixMillis;
 
@@ -123,7 +124,15 @@ impl<'a> PolicyReview<'a> {
         let state = self.walk.cycle.state();
         let Some(action) = &self.walk.policy.action else { return Pause::None };
         let Some(target) = state.genesis().target_index(&action.target) else { return Pause::None };
+        let is_by_operator =
+            || state.target_view(target).is_some_and(|view| view.restraints.is_paused_by_hand);
         match state.paused_by(target) {
+            // An operator's proposal counts as a manual pause (FOLD-U5).
+            Some(author)
+                if Proposal::is_label(author) && action.change == ActionKind::Pause && is_by_operator() =>
+            {
+                Pause::ByPerson { has_taken_over: false }
+            }
             Some(author) if author != self.walk.policy.name => Pause::None,
             Some(_) if state.is_taken_over(target) => Pause::ByPerson { has_taken_over: true },
             Some(_) => Pause::ByPolicy,

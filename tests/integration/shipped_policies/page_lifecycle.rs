@@ -2,11 +2,14 @@
 
 use opentelemetry_proto::tonic::metrics::v1::{Metric, metric::Data};
 
-use super::{bodies::ExportTimes, pages::gauges, phone::Phone, timeline::ScenarioWindow};
-use quorate_documents::receipt::Refusal;
+use super::{
+    bodies::ExportTimes, pages::gauges, phone::Phone, restraints::report_target_state,
+    timeline::ScenarioWindow,
+};
+use quorate_documents::{plan::DesiredState, receipt::Refusal};
 use quorate_explain::problems::{Fault, ProblemKind, Subject};
 use quorate_paging::Silence;
-use quorate_types::Millis;
+use quorate_types::{Millis, TargetId};
 
 const HIGH: &str = "Engine: \"backlog\" is too high";
 const RECOVERED: &str = "Engine (backlog): recovered";
@@ -207,6 +210,20 @@ fn a_fallback_neither_prevents_nor_ends_the_page_for_missing_data() {
         let [(90..110, title)] = phone.pages()[..] else { panic!("{after}: {:?}", phone.pages()) };
         assert!(title.contains("is not being checked"), "{title}");
     }
+}
+
+#[test]
+fn a_pause_by_a_person_after_a_fallback_needs_no_data() {
+    let then = "target = 'dag', pause = true, fallback = { pause = true, after = '2m' }";
+    let mut phone = acting("above = 20, until = 5", then, "");
+    phone.run(30, value(0)).run(30, missing);
+    let dag = TargetId::new("dag").unwrap();
+    assert!(phone.replica.state().newest_plan(&dag).is_some(), "it has fallen back");
+    for state in [DesiredState::Running {}, DesiredState::Paused {}] {
+        let at = phone.run(30, value(0)).at();
+        report_target_state(&mut phone.replica, at, dag.clone(), state);
+    }
+    assert_eq!(phone.run(150, missing).pages(), []);
 }
 
 #[test]

@@ -60,10 +60,20 @@ fn run_window(replica: &mut ScenarioReplica, at: ScenarioWindow, dags: &[&str]) 
 
 /// Submits the agent's report that a person has changed a DAG.
 fn report_state(replica: &mut ScenarioReplica, window: ScenarioWindow, dag: &str, state: DesiredState) {
-    let seq = replica.state().newest_seq(&dag_id(dag)).expect("it is a member");
+    report_target_state(replica, window, dag_id(dag), state);
+}
+
+/// The same for any target.
+pub(super) fn report_target_state(
+    replica: &mut ScenarioReplica,
+    window: ScenarioWindow,
+    target: TargetId,
+    state: DesiredState,
+) {
+    let seq = replica.state().newest_seq(&target).expect("it is a target");
     let at = window.time();
     let seen = TargetObservation { seq, at, found: TargetReadResult::State(state) };
-    let targets = [(dag_id(dag), seen)].into();
+    let targets = [(target, seen)].into();
     let report = StateReport { v: 1, cluster: ScenarioReplica::cluster(), at, targets };
     replica.submit(ControlCommand::StateReport { envelope: report.sign(&replica.agent).to_json() });
 }
