@@ -1,12 +1,10 @@
 //! Counts of a pipeline's failed runs, on which policies can act. The verdicts do not use them.
 
-use crate::{Pipeline, Run, RunState, Trigger};
-use quorate_types::{Millis, UnixMillis};
+use crate::{Pipeline, Run, RunState};
+use quorate_types::UnixMillis;
 
 /// The number of a pipeline's newest automatic runs among which failed ones count as gaps.
 const GAP_WINDOW: usize = 20;
-/// How soon after its due time a run must be queued to be a first try. Nobody repeats a finished run that quickly.
-const FIRST_TRY_DELAY: Millis = Millis::from_secs(10);
 
 /// Counts the failed attempts since the last automatic success or repair (a manual success or a resume). A
 /// run is a new attempt only if it was due after the previous attempt ended, so a fix could have helped it.
@@ -22,7 +20,7 @@ pub fn count_failed_attempts(pipeline: &Pipeline) -> u64 {
     let mut attempts = 0;
     let mut last_attempt_end = UnixMillis::ZERO;
     // Runs that a parent pipeline started do not count: it may start one for each of many inputs, of which
-    // only some are bad. Nor do substitutes, which may be a person's experiments.
+    // only some are bad.
     for run in newest_first.iter().rev().filter(|run| run.is_self_started()) {
         if let Some(ended) = run.failed_at()
             && ended > last_repair
@@ -38,19 +36,16 @@ pub fn count_failed_attempts(pipeline: &Pipeline) -> u64 {
     if is_catching_up || awaits_trial(pipeline) { 0 } else { attempts }
 }
 
-/// Returns whether a run is open that a person may have started or repeated since the last failure. It may test a fix,
-/// or be a cleared success, which no longer ends the series of failures before it.
-///
-/// The next failure ends the wait, so neither a hung run nor runs that always overlap prevent a pause.
+/// Returns whether a manual run is open that was queued after the last failure, and may test a fix. The next failure
+/// ends the wait, so a hung run does not prevent a pause.
 fn awaits_trial(pipeline: &Pipeline) -> bool {
     // A paused pipeline cannot finish the run, and a count of 0 would look like a recovery.
     if pipeline.pauses.iter().any(|pause| pause.during.end.is_none()) {
         return false;
     }
     let last_failure = pipeline.runs.automatic().filter_map(Run::failed_at).max().unwrap_or_default();
-    let is_first_try = |run: &Run| run.is_automatic() && run.queued.since(run.due) <= FIRST_TRY_DELAY;
     runs_since_success(pipeline)
-        .any(|run| run.state == RunState::Open && run.queued > last_failure && !is_first_try(run))
+        .any(|run| !run.is_automatic() && run.state == RunState::Open && run.queued > last_failure)
 }
 
 /// Returns the runs that were due no earlier than the newest automatic success. A backfill of an earlier day does not
@@ -71,9 +66,7 @@ fn last_repair(pipeline: &Pipeline) -> Option<UnixMillis> {
 /// Counts the recent failed runs that were due after a time, if the newest run has succeeded.
 #[must_use]
 pub fn count_gaps(pipeline: &Pipeline, due_after: UnixMillis) -> u64 {
-    // An agent treats a substitute as a manual run, and never reruns it.
-    let runs = pipeline.runs.automatic().filter(|run| run.trigger != Trigger::Substitute);
-    let mut newest_first = runs.rev().take(GAP_WINDOW);
+    let mut newest_first = pipeline.runs.automatic().rev().take(GAP_WINDOW);
     if newest_first.next().and_then(Run::succeeded_at).is_none() {
         return 0;
     }
@@ -82,11 +75,10 @@ pub fn count_gaps(pipeline: &Pipeline, due_after: UnixMillis) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use super::{Pipeline, Run, RunState, Trigger, UnixMillis, count_failed_attempts, count_gaps};
-    use crate::{Interval, Pause};
+    use super::{Pipeline, Run, RunState, UnixMillis, count_failed_attempts, count_gaps};
+    use crate::{Interval, Pause, Trigger};
 
-    /// Builds runs from their letters, due times and ends. Capitals are manual, `c` is a child's failed run,
-    /// and `t` is a failed substitute.
+    /// Builds runs from their letters, due times and ends. Capitals are manual, and `c` is a child's failed run.
     fn pipeline(runs: &[(char, u64, u64)]) -> Pipeline {
         let to_run = |(letter, due, end): &(char, u64, u64)| {
             let due = UnixMillis::new(*due);
@@ -96,7 +88,6 @@ mod tests {
                 'S' => (Trigger::Manual, RunState::Succeeded { ended }),
                 'f' => (Trigger::Schedule, RunState::Failed { ended }),
                 'c' => (Trigger::Pipeline, RunState::Failed { ended }),
-                't' => (Trigger::Substitute, RunState::Failed { ended }),
                 _ => (Trigger::Schedule, RunState::Open),
             };
             Run { id: end.to_string(), trigger, due, queued: due, state }
@@ -106,7 +97,7 @@ mod tests {
 
     #[test]
     fn only_separate_failures_since_the_last_repair_are_attempts() {
-        let rows: [(&[_], u64); 9] = [
+        let rows: [(&[_], u64); 8] = [
             (&[('s', 3, 4), ('f', 10, 11), ('f', 20, 21), ('S', 1, 23), ('f', 30, 31)], 3),
             (&[('f', 1, 2), ('s', 3, 4), ('f', 10, 11), ('f', 20, 21), ('f', 30, 31)], 3),
             (&[('f', 10, 11), ('f', 20, 21), ('f', 30, 31), ('o', 40, 0)], 3),
@@ -115,7 +106,6 @@ mod tests {
             (&[('c', 10, 11), ('c', 20, 21), ('c', 30, 31)], 0),
             (&[('f', 10, 11), ('f', 20, 21), ('f', 30, 45), ('o', 40, 0)], 0),
             (&[('f', 10, 11), ('s', 20, 21)], 0),
-            (&[('f', 10, 11), ('f', 20, 21), ('t', 30, 31)], 2),
         ];
         for (runs, attempts) in rows {
             assert_eq!(count_failed_attempts(&pipeline(runs)), attempts, "{runs:?}");
@@ -128,9 +118,9 @@ mod tests {
         let failures = [100, 200, 300].map(|due| ('f', at(due), at(due + 50)));
         let failing = pipeline(&[&[('s', at(10), at(20))], &failures[..]].concat());
         for (case, trigger, due, queued, is_paused, attempts) in [
-            ("a cleared success", Trigger::Schedule, 400, 430, false, 0),
+            ("a run that waited for a slot", Trigger::Schedule, 400, 2_000, false, 3),
             ("a test of a fix", Trigger::Manual, 360, 360, false, 0),
-            ("the next scheduled run", Trigger::Schedule, 400, 402, false, 3),
+            ("the next scheduled run", Trigger::Schedule, 400, 430, false, 3),
             ("a manual run that hangs", Trigger::Manual, 340, 340, false, 3),
             ("a backfill of an old day", Trigger::Manual, 5, 360, false, 3),
             ("a run that waits for a resume", Trigger::Manual, 360, 360, true, 3),
@@ -153,6 +143,5 @@ mod tests {
         assert_eq!(count_gaps(&recovered, UnixMillis::ZERO), 2);
         assert_eq!(count_gaps(&recovered, UnixMillis::new(1)), 1);
         assert_eq!(count_gaps(&pipeline(&[('f', 1, 2), ('s', 3, 4), ('f', 5, 6)]), UnixMillis::ZERO), 0);
-        assert_eq!(count_gaps(&pipeline(&[('t', 1, 2), ('s', 3, 4)]), UnixMillis::ZERO), 0);
     }
 }

@@ -60,7 +60,7 @@ pub enum Trigger {
     Event,
     /// Another pipeline.
     Pipeline,
-    /// A person or another pipeline, for a scheduled time. The engine creates no run of its own for that time.
+    /// A person or another pipeline, for a scheduled time for which the engine then creates no run. It has succeeded.
     Substitute,
     /// A person or a script, also through a backfill.
     Manual,

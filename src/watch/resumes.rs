@@ -7,25 +7,27 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Fleet, config::EngineName};
+use crate::{Fleet, config::EngineName, fleet::Entry};
 use quorate_explain::remedies::Remedy;
+use quorate_pipelines::Run;
 use quorate_types::{Millis, UnixMillis};
 
 /// How long a resume is stored. It is longer than the two periods for which a quarterly pipeline's failure counts.
 const RESUME_KEPT_FOR: Millis = Millis::from_secs(200 * 86_400);
 
-/// The resumes in one engine that the watcher may not have seen itself.
+/// The resumes and recoveries in one engine that its records may not show.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Resumes {
     /// When this state was restored from a backup. A person may have resumed any pipeline in the lost period.
     pub(crate) restored_at: UnixMillis,
-    /// The latest resume that the replica has reported, by the pipeline's name. The replica forgets it after a day.
+    /// The latest resume that the replica has reported, or failure that a success has followed, by the pipeline's
+    /// name. The replica forgets a resume after a day, and a person can clear or delete a success.
     by_pipeline: BTreeMap<String, UnixMillis>,
 }
 
 impl Resumes {
-    /// Stores the resumes that a replica reports for the pipelines that `engine` lists in `fleet`.
+    /// Stores the recoveries of the pipelines that `engine` lists in `fleet`, and the resumes that a replica reports.
     pub(crate) fn record(
         &mut self,
         engine: &EngineName,
@@ -36,9 +38,15 @@ impl Resumes {
         let engine = engine.to_string();
         let listed = BTreeSet::from_iter(fleet.entries().map(|entry| &entry.definition.labels.name));
         let is_relevant = |remedy: &&Remedy| remedy.applies_to(&engine) && listed.contains(&remedy.pipeline);
-        for remedy in remedies.iter().filter(is_relevant) {
-            let Some(resumed_at) = remedy.resumed_at else { continue };
-            let latest = self.by_pipeline.entry(remedy.pipeline.clone()).or_default();
+        let resumes = remedies
+            .iter()
+            .filter(is_relevant)
+            .filter_map(|remedy| Some((&remedy.pipeline, remedy.resumed_at?)));
+        let recoveries = fleet
+            .entries()
+            .filter_map(|entry| Some((&entry.definition.labels.name, repaired_failure(entry)?)));
+        for (pipeline, resumed_at) in resumes.chain(recoveries) {
+            let latest = self.by_pipeline.entry(pipeline.clone()).or_default();
             // The time only moves forward, and never past `now`: a time in the future would hide every
             // failure until then.
             *latest = resumed_at.min(now).max(*latest);
@@ -46,8 +54,19 @@ impl Resumes {
         self.by_pipeline.retain(|_, resumed_at| now.since(*resumed_at) < RESUME_KEPT_FOR);
     }
 
-    /// Returns the latest resume or restore that concerns the pipeline with this name, or zero.
+    /// Returns the time until which the failures of the pipeline with this name are answered, or zero.
     pub(crate) fn latest(&self, pipeline: &str) -> UnixMillis {
         self.by_pipeline.get(pipeline).copied().unwrap_or_default().max(self.restored_at)
     }
+}
+
+/// Returns the end of the newest failure before a success, if the pipeline owes no run. Unlike the end of that success,
+/// it does not change with each run, so the stored state rarely does.
+fn repaired_failure(entry: &Entry) -> Option<UnixMillis> {
+    if entry.verdict()?.debt.is_some() {
+        return None;
+    }
+    let runs = &entry.records.runs;
+    let newest_success = runs.iter().filter_map(Run::succeeded_at).max()?;
+    runs.iter().filter_map(Run::failed_at).filter(|ended| *ended <= newest_success).max()
 }

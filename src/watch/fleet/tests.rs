@@ -109,7 +109,7 @@ fn a_manual_run_with_the_next_logical_date_is_judged_as_the_scheduled_run() {
     let next = json!({"next_dagrun_logical_date": time(NOW), "next_dagrun_run_after": time(NOW + 60)});
     for (case, state, date, minute, expected) in [
         ("it succeeded", "success", NOW, NOW + 115, Status::Well),
-        ("it failed", "failed", NOW, NOW + 61, Status::Warning),
+        ("it failed", "failed", NOW, NOW + 115, Status::Warning),
         ("it has another date", "success", NOW + 5, NOW + 115, Status::Warning),
         ("Airflow never moves on", "success", NOW, NOW + 200, Status::Page),
     ] {
@@ -525,6 +525,20 @@ fn failed_attempts_count_only_after_a_failure_that_follows_each_resume_and_resto
     for (resumes, expected) in rows {
         assert_eq!(attempts(&json!({}), "sssfff", &resumes, true, NOW + 5), expected, "{resumes:?}");
     }
+}
+
+#[test]
+fn failures_are_no_attempts_again_if_the_success_after_them_is_cleared_or_deleted() {
+    let recovered = read(&FleetMemory::default(), &[dag("etl", &json!({}), "sssfffs", NOW + 60)], NOW + 65);
+    let mut resumes = Resumes::default();
+    resumes.record(&EngineName::default(), &recovered, &[], at(NOW + 65));
+    assert_eq!(attempts(&json!({}), "sssfff", &Resumes::default(), true, NOW + 65), 3);
+    assert_eq!(attempts(&json!({}), "sssfff", &resumes, true, NOW + 65), 0);
+
+    let failing = read(&FleetMemory::default(), &[dag("etl", &json!({}), "sssfff", NOW)], NOW + 5);
+    let mut resumes = Resumes::default();
+    resumes.record(&EngineName::default(), &failing, &[], at(NOW + 5));
+    assert_eq!(attempts(&json!({}), "sssfff", &resumes, true, NOW + 5), 3);
 }
 
 #[test]

@@ -35,12 +35,16 @@ impl LogicalDates {
         }
     }
 
-    /// Translates a run. One that has taken the date of a scheduled time becomes the substitute for that time.
+    /// Translates a run. A success that has taken the date of a scheduled time becomes the substitute for that time.
+    ///
+    /// Any other run leaves that time owed. A watcher stores owed times but not these dates, so a restart
+    /// would forget a failed substitute.
     pub(super) fn to_run(&self, run: &DagRun, now: UnixMillis) -> Run {
         let translated = run.to_run();
         let scheduled = run.logical_date.and_then(|Time(date)| self.0.get(&run.dag_id)?.get(&date).copied());
+        let may_substitute = translated.trigger != Trigger::Schedule && translated.succeeded_at().is_some();
         match scheduled {
-            Some(due) if due <= now && translated.trigger != Trigger::Schedule => {
+            Some(due) if due <= now && may_substitute => {
                 Run { trigger: Trigger::Substitute, due, ..translated }
             }
             Some(_) | None => translated,
@@ -106,6 +110,7 @@ mod tests {
     fn read_runs(dates: &LogicalDates, run_type: &str, date: u64, now: u64) -> Runs {
         let run = json!({
             "dag_id": "etl", "dag_run_id": "early", "run_type": run_type, "run_after": time(70), "logical_date": time(date),
+            "state": "success", "end_date": time(80),
         });
         dates.group_by_dag([from_value(run).unwrap()], at(now)).remove("etl").unwrap().into()
     }
