@@ -361,18 +361,19 @@ impl Exports {
     }
 
     /// Records the senders that have `left`. Each counts as failing for as long as some target that was added
-    /// shortly before, or since, has never been scraped.
+    /// shortly before it left has never been scraped.
     ///
     /// A deploy removes the old pod, and its successor may have the same values. A sum without both would
-    /// seem exact and too low.
+    /// seem exact and too low. Later targets do not count, because some pod is starting throughout a rollout.
     pub(crate) fn await_successors(&mut self, left: BTreeSet<SenderId>, now: UnixMillis) {
         let added = self.failing.values().filter_map(|target| Some((target.added_at?, target.failed_at)));
-        let Some((added_at, failed_at)) = added.max() else { return self.replaced.clear() };
-        self.successor_failed_at = failed_at;
+        let added = BTreeMap::from_iter(added);
+        self.successor_failed_at = added.values().copied().max().unwrap_or_default();
         let capacity = self.limit.saturating_sub(self.replaced.len());
         self.replaced.extend(left.into_iter().take(capacity).map(|sender| (sender, now)));
         self.replaced.retain(|_, left_at| {
-            left_at.since(added_at) <= MAX_DEPLOY_TIME && now.since(*left_at) <= SERIES_IDLE_TIMEOUT
+            let mut successors = added.range(left_at.minus(MAX_DEPLOY_TIME)..=*left_at);
+            successors.next().is_some() && now.since(*left_at) <= SERIES_IDLE_TIMEOUT
         });
     }
 

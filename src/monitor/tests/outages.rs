@@ -18,7 +18,7 @@ fn write(monitor: &mut Monitor, target: &str, name: &str, window: u64, measure: 
     let scraped = PointRole::Scraped { labels: SenderId::new(target, false), server: SenderId::UNKNOWN };
     let role = if name == "up" { scraped } else { PointRole::Alone };
     // Each target is scraped at a time of its own.
-    let at = time(10 * window + if target == "new" { 6 } else { 5 });
+    let at = time(10 * window + if target.starts_with("new") { 6 } else { 5 });
     let mut batch = Batch::default();
     batch.set_context(PointContext::new(SenderId::new(target, true), role));
     let time = UnixNanos::from_millis(at);
@@ -86,6 +86,28 @@ fn a_removed_target_is_unreachable_while_its_successor_cannot_be_scraped() {
         let omitted = Vec::from_iter((0..150).filter(is_omitted));
         assert_eq!(omitted, Vec::from_iter(expected), "{what}");
     }
+}
+
+#[test]
+fn a_rollout_keeps_each_old_target_only_until_the_pods_that_were_starting_are_scraped() {
+    let mut monitor = monitor(100);
+    monitor.set_named_sources([key("depth").source].into());
+    let is_omitted = |window: &u64| {
+        if *window < 20 {
+            scrape(&mut monitor, "old", *window);
+        } else if *window == 20 {
+            write(&mut monitor, "old", "up", *window, SampleValue::Ended);
+            write(&mut monitor, "old", "depth", *window, SampleValue::Ended);
+        }
+        // Each new pod fails for four windows, and the next one starts before it is ready.
+        for added_in in (18..=*window).step_by(3) {
+            let up = if *window < added_in + 4 { ZERO } else { ONE };
+            write(&mut monitor, &format!("new-{added_in}"), "up", *window, up);
+        }
+        close(&mut monitor, *window);
+        lacks_a_target(&monitor)
+    };
+    assert_eq!(Vec::from_iter((0..60).filter(is_omitted)), [20, 21]);
 }
 
 #[test]
