@@ -60,10 +60,10 @@ impl Resumes {
     }
 }
 
-/// Returns the end of the newest failure before a success, if the pipeline owes no run. Unlike the end of that success,
+/// Returns the end of the newest failure before a success, if no failed run is owed. Unlike the end of that success,
 /// it does not change with each run, so the stored state rarely does.
 fn repaired_failure(entry: &Entry) -> Option<UnixMillis> {
-    if entry.verdict()?.debt.is_some() {
+    if entry.verdict()?.debt.as_ref().is_some_and(|debt| debt.failed > 0) {
         return None;
     }
     let runs = &entry.records.runs;

@@ -529,11 +529,13 @@ fn failed_attempts_count_only_after_a_failure_that_follows_each_resume_and_resto
 
 #[test]
 fn failures_are_no_attempts_again_if_the_success_after_them_is_cleared_or_deleted() {
-    let recovered = read(&FleetMemory::default(), &[dag("etl", &json!({}), "sssfffs", NOW + 60)], NOW + 65);
-    let mut resumes = Resumes::default();
-    resumes.record(&EngineName::default(), &recovered, &[], at(NOW + 65));
-    assert_eq!(attempts(&json!({}), "sssfff", &Resumes::default(), true, NOW + 65), 3);
-    assert_eq!(attempts(&json!({}), "sssfff", &resumes, true, NOW + 65), 0);
+    assert_eq!(attempts(&json!({}), "sssfff", &Resumes::default(), true, NOW + 125), 3);
+    for (runs, last) in [("sssfffs", NOW + 60), ("sssfffsr", NOW + 120)] {
+        let recovered = read(&FleetMemory::default(), &[dag("etl", &json!({}), runs, last)], last + 5);
+        let mut resumes = Resumes::default();
+        resumes.record(&EngineName::default(), &recovered, &[], at(last + 5));
+        assert_eq!(attempts(&json!({}), "sssfff", &resumes, true, NOW + 125), 0, "{runs}");
+    }
 
     let failing = read(&FleetMemory::default(), &[dag("etl", &json!({}), "sssfff", NOW)], NOW + 5);
     let mut resumes = Resumes::default();
