@@ -116,7 +116,8 @@ fn paging_policies() -> Vec<Phone> {
     let failures =
         |at| ExportTimes::new(at).gauge("prefect.failures_in_a_row", &[("deployment", "bad-deploy")], 5);
     deployment.run(3, |at| vec![failures(at)]);
-    deployment.run(1, |at| vec![ended(failures(at))]).run(15, gauge("other", 1));
+    let other = gauge("other", 1);
+    deployment.run(1, |at| [other(at), vec![ended(failures(at))]].concat()).run(15, &other);
 
     let mut silent = paging(
         "airflow",
