@@ -57,12 +57,7 @@ impl StateFile {
         let path = directory.join(STATE_FILE);
         let contents = read_contents(&path).unwrap_or_else(|error| {
             if error.kind() != io::ErrorKind::NotFound {
-                // Keep a copy: a later release may have written the file, and the first save replaces it.
-                drop(fs::copy(&path, path.with_extension("unreadable")));
-                tracing::warn!(
-                    target: LOG_TARGET, path = %path.display(), %error,
-                    "cannot read this file, so silences are lost, and open pages are sent again or stay open"
-                );
+                keep_unreadable(&path, &error);
             }
             Contents::default()
         });
@@ -94,10 +89,12 @@ impl StateFile {
         self.contents.is_restored
     }
 
-    /// Returns the sender's own state.
+    /// Returns the sender's own state, unless there is none or it cannot be read.
     #[must_use]
     pub fn sender_state<T: DeserializeOwned>(&self) -> Option<T> {
-        T::deserialize(&self.contents.sender).ok()
+        Option::deserialize(&self.contents.sender)
+            .inspect_err(|error| keep_unreadable(&self.path, error))
+            .ok()?
     }
 
     #[must_use]
@@ -154,6 +151,15 @@ impl StateFile {
     }
 }
 
+/// Copies the file, because a later release may have written it, and the first save replaces it.
+fn keep_unreadable(path: &Path, error: &dyn std::error::Error) {
+    drop(fs::copy(path, path.with_extension("unreadable")));
+    tracing::warn!(
+        target: LOG_TARGET, path = %path.display(), %error,
+        "cannot read all of this file, so silences may be lost, and open pages are sent again or stay open"
+    );
+}
+
 fn read_contents(path: &Path) -> io::Result<Contents> {
     let contents: Contents = serde_json::from_slice(&fs::read(path)?)?;
     if contents.version != VERSION {
@@ -178,5 +184,18 @@ mod tests {
         StateFile::mark_as_restored(directory.path()).unwrap();
         assert!(save(None).await);
         assert!(!save(Some(Value::from("new"))).await);
+    }
+
+    #[tokio::test]
+    async fn a_copy_is_kept_only_if_the_state_of_the_sender_exists_and_cannot_be_read() {
+        for (sender, is_kept) in
+            [(None, false), (Some(Value::from(7)), false), (Some(Value::from("text")), true)]
+        {
+            let directory = tempfile::tempdir().unwrap();
+            StateFile::read(directory.path()).save(sender.clone(), DeliveryState::default(), None).await;
+            let state = StateFile::read(directory.path()).sender_state::<u64>();
+            assert_eq!(state, sender.and_then(|sender| sender.as_u64()));
+            assert_eq!(directory.path().join("pages.unreadable").exists(), is_kept);
+        }
     }
 }
