@@ -10,10 +10,11 @@ use std::{
     fmt,
 };
 
+use quorate_cycle::own_name;
 use quorate_documents::{
     genesis::{Genesis, Template, format_truncated_names},
     observation::AttributeValue,
-    pattern::{Pattern, own_name},
+    pattern::Pattern,
     policy::{ActionKind, Policy, PolicyMode, Selector, matches_glob},
 };
 use quorate_types::{SourceId, TargetId, matches_wildcards};

@@ -4,9 +4,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use quorate_cycle::own_name;
 use quorate_documents::{
     genesis::Genesis,
-    pattern::{object_target_id, own_name},
+    pattern::object_target_id,
     policy::{Target, matches_glob},
 };
 use quorate_runtime::config_file::closest_name;

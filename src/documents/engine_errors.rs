@@ -17,9 +17,6 @@ pub const MAX_ERROR_BYTES: usize = 400;
 /// The maximum number of errors in one report, which keeps the report within the 64 KiB document limit.
 pub const MAX_REPORTED_ERRORS: usize = 32;
 
-/// The report's format is signed, so only the text can tell the agent's own refusal from an engine's error.
-const DROPPED_PLAN_PREFIX: &str = "it dropped the plan, because ";
-
 /// The newest failure to read or change one target.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -30,20 +27,6 @@ pub struct EngineError {
 }
 
 impl EngineError {
-    /// Creates the reason for which the agent itself has refused a plan.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn for_dropped_plan(seq: CycleNumber, reason: &str) -> Self {
-        Self::new(seq, &format!("{DROPPED_PLAN_PREFIX}{reason}"))
-    }
-
-    /// Returns whether it comes from [`Self::for_dropped_plan`].
-    #[doc(hidden)]
-    #[must_use]
-    pub fn is_dropped_plan(&self) -> bool {
-        self.text.starts_with(DROPPED_PLAN_PREFIX)
-    }
-
     /// Creates an error whose text is one line of at most [`MAX_ERROR_BYTES`].
     #[must_use]
     pub fn new(seq: CycleNumber, text: &str) -> Self {

@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 pub use self::{
     limit::{PoolLimits, SizeLimit},
-    objects::{MetricLabel, ObjectKind, object_target_id, resolve_target_name},
+    objects::{MetricLabel, ObjectKind, object_target_id},
 };
 use crate::{
     genesis::{MAX_INSTANCES, MAX_PLANS_PER_HOUR, PLAN_HISTORY_RETENTION, check_labels, check_target_limits},
@@ -298,20 +298,6 @@ pub fn display_name(id: &TargetId) -> String {
     id.as_str()
         .strip_suffix(ForEach::OWN_TARGET)
         .map_or_else(|| id.to_string(), |prefix| format!("{prefix}*"))
-}
-
-/// Returns a target's name as its engine spells it, such as `airflow/pool/warehouse db`, if its ID differs from
-/// that and its labels have the name.
-#[doc(hidden)]
-#[must_use]
-pub fn own_name(target: &Target) -> Option<String> {
-    let base = base_of(target.id.as_str());
-    ObjectKind::ALL.iter().find_map(|kind| {
-        let parts = kind.labels().iter().map(|key| target.labels.get(*key).cloned());
-        let parts: Vec<String> = parts.collect::<Option<_>>()?;
-        let name = format!("{base}/{}", parts.join("/"));
-        (name != target.id.as_str() && object_target_id(base, &parts) == target.id).then_some(name)
-    })
 }
 
 /// Splits a [`Target::halt_name`] into the names of its template and its pattern.

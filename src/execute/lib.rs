@@ -7,5 +7,6 @@
 
 pub mod agent;
 mod aliases;
+pub mod dropped_plan;
 pub mod feed;
 pub mod offline;

@@ -23,7 +23,7 @@ use quorate_engines::{
     discovery::EngineClient,
     reader::{EngineGauge, GaugeReading, PipelineGauge},
 };
-use quorate_execute::agent::ApplyGoal;
+use quorate_execute::{agent::ApplyGoal, dropped_plan::dropped_plan_error};
 use quorate_runtime::{causes::error_chain, clock::wall_clock};
 use quorate_types::{Quantity, TargetId};
 
@@ -202,7 +202,7 @@ impl<A: Actuator> TargetWorker<A> {
         reason: &str,
     ) -> Result<(), AgentError> {
         let seq = plan.document().seq;
-        let reported = EngineError::for_dropped_plan(seq, reason);
+        let reported = dropped_plan_error(seq, reason);
         self.context.observations.record_error(&self.trust.target, FailedStep::Change, reported);
         self.emit(AgentEvent::Warning { message: format!("dropped plan {seq}, because {reason}") }).await?;
         self.refuse_plan(plan, Refusal::Precondition, Some(state)).await

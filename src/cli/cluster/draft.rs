@@ -19,11 +19,11 @@ use quorate_config::{
     coverage::uncarried_sources_warning,
     draft::{Draft, DraftError, DraftMember, KeyRole, ROOT_LIFETIME},
     key_file::{read_public_key, read_secret_key},
+    resolve_target_name,
     signer::Signer,
 };
 use quorate_documents::{
     genesis::{RegisteredRelay, format_truncated_names},
-    pattern::resolve_target_name,
     policy::matches_glob,
     root::{OperatorScope, RequestKind, VerifiedRoot},
     rules::Rules,

@@ -1,6 +1,6 @@
 //! Parses the arguments that name replicas and targets.
 
-use quorate_documents::pattern::resolve_target_name;
+use quorate_config::resolve_target_name;
 use quorate_types::{InvalidName, TargetId};
 
 /// Returns the first address in a comma-separated list such as `QUORATE_REPLICAS`, for flags that take one

@@ -15,7 +15,7 @@ use crate::{
 };
 use quorate_api::on_call::HistoryPage;
 use quorate_client::history::{HistoryLine, fetch_newest, merge, missing_parts};
-use quorate_documents::pattern::resolve_target_name;
+use quorate_config::resolve_target_name;
 use quorate_explain::{
     HistoryEntry,
     text::{escape_line, format_date},

@@ -22,8 +22,8 @@ use quorate_client::{
     served_genesis,
     why::{WhyLine, fetch_all, merge},
 };
-use quorate_config::is_in_group;
-use quorate_documents::{genesis::format_truncated_names, pattern::resolve_target_name};
+use quorate_config::{is_in_group, resolve_target_name};
+use quorate_documents::genesis::format_truncated_names;
 use quorate_engines::percent_encode_value;
 use quorate_explain::{
     Explanation, Step,

@@ -5,8 +5,8 @@ use std::{collections::BTreeSet, ops::Range};
 use toml::Spanned;
 
 use super::text::SeriesText;
-use crate::values::Decimal;
-use quorate_documents::{pattern::resolve_target_name, policy::Selector};
+use crate::{resolve_target_name, values::Decimal};
+use quorate_documents::policy::Selector;
 use quorate_runtime::config_file::{ConfigError, ConfigText};
 use quorate_types::{PublicKey, SecretKey, ShortName, TargetId};
 

@@ -9,11 +9,10 @@ use super::{
     fields::check_fraction,
     text::{KeyText, PolicyFileText, PolicyText},
 };
-use crate::unmatched::protects;
+use crate::{resolve_target_name, unmatched::protects};
 use quorate_documents::{
     genesis::Genesis,
     governance::{ChangeKind, Governance, GovernanceError, ProposalSettings, Proposer, Schedule},
-    pattern::resolve_target_name,
     policy::{PolicyMode, Target, matches_glob},
 };
 use quorate_runtime::config_file::{ConfigError, ConfigText, DurationText};

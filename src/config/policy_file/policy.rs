@@ -11,9 +11,9 @@ use super::{
     scaling,
     text::{ForEachText, PolicyText},
 };
+use crate::resolve_target_name;
 use quorate_documents::{
     genesis::{Parameters, check_capacity, check_detection, check_event_count_period, check_fallback},
-    pattern::resolve_target_name,
     policy::{ForEach, Policy},
 };
 use quorate_runtime::config_file::{ConfigError, ConfigText};

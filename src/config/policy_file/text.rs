@@ -12,9 +12,11 @@ use super::{
     limit::LimitText,
     pattern::PatternText,
 };
-use crate::values::{AttributeLiteral, Decimal, SilenceLimit};
+use crate::{
+    resolve_target_name,
+    values::{AttributeLiteral, Decimal, SilenceLimit},
+};
 use quorate_documents::{
-    pattern::resolve_target_name,
     plan::OnStale,
     policy::{DetectorSpec, IfWorse, PolicyMode, Risk, SeriesAggregation, Statistic, TargetLabels},
 };

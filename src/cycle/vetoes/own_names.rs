@@ -5,16 +5,28 @@
 
 use std::collections::BTreeSet;
 
-pub use quorate_documents::pattern::own_name;
-
 use super::{Veto, conditions::Change};
 use quorate_documents::{
     genesis::Genesis,
+    pattern::{ObjectKind, base_of, object_target_id},
     policy::{Policy, Target, TargetKind, split_instance_name},
 };
 use quorate_knowledge::fold::ReplicatedState;
 use quorate_plan::PlanSource;
 use quorate_types::{TargetId, UnixMillis, matches_wildcards};
+
+/// Returns a target's name as its engine spells it, such as `airflow/pool/warehouse db`, if its ID differs from
+/// that and its labels have the name.
+#[must_use]
+pub fn own_name(target: &Target) -> Option<String> {
+    let base = base_of(target.id.as_str());
+    ObjectKind::ALL.iter().find_map(|kind| {
+        let parts = kind.labels().iter().map(|key| target.labels.get(*key).cloned());
+        let parts: Vec<String> = parts.collect::<Option<_>>()?;
+        let name = format!("{base}/{}", parts.join("/"));
+        (name != target.id.as_str() && object_target_id(base, &parts) == target.id).then_some(name)
+    })
+}
 
 /// Returns the veto for a change to the target at `index` that an exception or a freeze rules out.
 pub(super) fn excepted_or_frozen(state: &ReplicatedState, change: Change<'_>, index: usize) -> Option<Veto> {

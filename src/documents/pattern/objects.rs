@@ -102,30 +102,6 @@ pub fn object_target_id(base: &str, name: &[String]) -> TargetId {
     sanitized_id(&format!("{base}/{}", name.join("/")))
 }
 
-/// Converts a name as its engine spells it, such as `airflow/dag/my dag`, to the valid ID of its target. In
-/// `POLICY@TARGET`, the target part is converted. A valid ID, a pattern with `*` and any other text are
-/// returned as they are.
-#[doc(hidden)]
-#[must_use]
-pub fn resolve_target_name(text: &str) -> String {
-    // An `@` after a slash is taken to be part of an object's name.
-    if let Some((policy, target)) = text.split_once('@')
-        && !policy.contains('/')
-    {
-        return format!("{policy}@{}", resolve_target_name(target));
-    }
-    let is_glob = text.contains('*');
-    if names_objects(text) && !is_glob && TargetId::new(text).is_err() {
-        return sanitized_id(text).to_string();
-    }
-    text.to_owned()
-}
-
-fn names_objects(text: &str) -> bool {
-    let kind = text.split('/').nth(1);
-    kind == Some("*") || ObjectKind::ALL.iter().any(|known| Some(known.segment()) == kind)
-}
-
 /// Returns `full_name` as an ID if it is valid and short enough. Otherwise replaces its invalid characters,
 /// shortens it and appends part of its digest.
 pub(super) fn sanitized_id(full_name: &str) -> TargetId {

@@ -8,6 +8,7 @@ use crate::{
     text::format_date,
 };
 use quorate_documents::{engine_errors::EngineError, policy::PolicyAction};
+use quorate_execute::dropped_plan::is_dropped_plan;
 use quorate_plan::{HoldReason, PolicyDecision};
 use quorate_types::{TargetId, UnixMillis};
 
@@ -53,7 +54,7 @@ impl ChainWalk<'_> {
 
     /// Adds why the agent has recently dropped a plan for the target, if it has.
     pub(super) fn mention_dropped_plan(&mut self, target: &TargetId) {
-        if let Some(error) = self.engine_error(target).filter(EngineError::is_dropped_plan) {
+        if let Some(error) = self.engine_error(target).filter(is_dropped_plan) {
             self.pass(Link::Agent, format!("the agent received plan {}, and {}", error.seq, error.text));
         }
     }
@@ -77,7 +78,7 @@ impl ChainWalk<'_> {
         let plan_error = self.engine_error(target).filter(|error| error.seq.number() > 0);
         let obstacle = match plan_error {
             // One dropped plan is normal: the symptom may have ended before the replicas read that.
-            Some(error) if error.is_dropped_plan() && has_failed_repeatedly => blocked(
+            Some(error) if is_dropped_plan(&error) && has_failed_repeatedly => blocked(
                 "plans_dropped",
                 "the agent keeps dropping its plans".to_owned(),
                 error.text,
@@ -85,7 +86,7 @@ impl ChainWalk<'_> {
             .next(
                 "act on the agent's reason: ask the person who paused it, or compare the engine with `quorate why`",
             ),
-            Some(error) if !error.is_dropped_plan() && unapplied_count > 0 => {
+            Some(error) if !is_dropped_plan(&error) && unapplied_count > 0 => {
                 let stop_command = self.stop_command_before_resume(target);
                 blocked("engine_refuses", format!("the engine refuses to change {target}"), error.text).next(
                     format!(

@@ -27,6 +27,7 @@ use crate::{
 use quorate_cycle::Cycle;
 use quorate_documents::engine_errors::EngineError;
 use quorate_documents::genesis::Parameters;
+use quorate_execute::dropped_plan::is_dropped_plan;
 use quorate_knowledge::{fold::ReplicatedState, log::change::FoldChange, windows::snapshot::Finality};
 use quorate_monitor::{Catalog, UnselectedSeries};
 use quorate_paging::{Ending, Health, Incident, Input};
@@ -263,7 +264,7 @@ impl ProblemWatch {
 
     /// Takes the agents' recent errors.
     pub fn record_engine_errors(&mut self, errors: &BTreeMap<TargetId, EngineError>) {
-        let dropped = errors.iter().filter(|(_, error)| error.is_dropped_plan());
+        let dropped = errors.iter().filter(|(_, error)| is_dropped_plan(error));
         self.dropped_plans =
             dropped.map(|(target, error)| (target.to_string(), error.text.clone())).collect();
     }

@@ -18,6 +18,7 @@ use quorate_api::{
 };
 use quorate_cycle::Cycle;
 use quorate_documents::{engine_errors::EngineError, head::Mode, plan::DesiredState, policy::PolicyMode};
+use quorate_execute::dropped_plan::is_dropped_plan;
 use quorate_explain::{
     proposals::describe_veto,
     text::{describe_stop_details, format_date},
@@ -122,7 +123,7 @@ fn dropped_rollback(
     errors: &BTreeMap<TargetId, EngineError>,
     proposal: &Proposal,
 ) -> Option<ProposalRefusal> {
-    let error = errors.get(&proposal.change.target).filter(|error| error.is_dropped_plan())?;
+    let error = errors.get(&proposal.change.target).filter(|error| is_dropped_plan(error))?;
     matches!(proposal.state, ProposalState::Restoring { .. }).then(|| ProposalRefusal {
         limit: "agent".to_owned(),
         why: format!("the agent was to end it, but {}", error.text),

@@ -15,6 +15,7 @@ use crate::{PollFailureFile, observability::chat_events, status::problems::Share
 use quorate_api::status::{NotReadyReason, ServiceLevel, StatusSnapshot};
 use quorate_config::OnCallSettings;
 use quorate_documents::{engine_errors::EngineError, genesis::Genesis};
+use quorate_execute::dropped_plan::is_dropped_plan;
 use quorate_explain::{
     HistoryEntry, HistoryKind,
     problems::{
@@ -178,7 +179,7 @@ impl ProblemState {
     pub(super) fn post_engine_error(&self, target: &TargetId, error: &EngineError, genesis: &Genesis) {
         let text = (!self.settings.delivery.omits_error_text()).then_some(&*error.text);
         let mut event = chat_events::for_engine_error(target, text, genesis, steady_clock());
-        if error.is_dropped_plan() {
+        if is_dropped_plan(error) {
             event.title = "Plan dropped";
         }
         self.pager.push_event(&event);
