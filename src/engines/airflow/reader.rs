@@ -283,9 +283,16 @@ pub fn translate_responses(json: &[u8], now: UnixMillis) -> Vec<(Definition, Pip
         import_errors: Vec<ImportError>,
     }
 
-    // These two results are unused: the fuzzer only has to run the parsers.
+    // These results are unused: the fuzzer only has to run the parsers.
     drop(serde_json::from_slice(json).map(Health::into_components));
     drop(serde_json::from_slice(json).map(|log: logs::StructuredLog| log.last_error()));
+    let _ = logs::last_error_line(&String::from_utf8_lossy(json));
+    drop(serde_json::from_slice::<Jobs>(json));
+    drop(serde_json::from_slice::<Page<DagVersion>>(json));
+    drop(serde_json::from_slice::<Page<pools::ListedPool>>(json));
+    drop(serde_json::from_slice::<Page<pools::WaitingTask>>(json));
+    drop(serde_json::from_slice::<Page<wire::Pool>>(json));
+    drop(serde_json::from_slice::<Page<wire::TaskInstance>>(json));
     let Lists { dags, dag_runs, import_errors } = serde_json::from_slice(json).unwrap_or_default();
     let mut dates = LogicalDates::default();
     dates.record(&dags, now);

@@ -90,7 +90,7 @@ pub(super) struct Condition {
 
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-struct Event {
+pub(super) struct Event {
     reason: String,
     message: String,
     last_timestamp: Option<Time>,

@@ -2,9 +2,9 @@
 //!
 //! Invariant: no query asks for a schedule's next tick, because one schedule without a next date fails it for all.
 
-mod instance;
-mod pools;
-mod runs;
+pub(super) mod instance;
+pub(super) mod pools;
+pub(super) mod runs;
 mod ticks;
 pub(super) mod workspace;
 

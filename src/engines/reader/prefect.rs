@@ -2,8 +2,8 @@
 //!
 //! Invariant: a watcher keeps to a small part of the rate limit that an account shares with its flows.
 
-mod causes;
-mod pools;
+pub(super) mod causes;
+pub(super) mod pools;
 pub(super) mod wire;
 
 use std::{

@@ -2,7 +2,7 @@
 //!
 //! Invariant: a Schedule's ID reaches a query only as a quoted string.
 
-mod causes;
+pub(super) mod causes;
 pub(super) mod wire;
 
 use std::{collections::BTreeMap, num::NonZeroU16};
@@ -250,7 +250,7 @@ impl RunPages for ScheduledRuns<'_> {
 
 /// Adds the expired runs that only the Schedule's description still lists to the `retained` ones, and marks
 /// backfills of times before the Schedule's creation as manual.
-fn complete_runs(schedule: &Definition, info: &ScheduleInfo, retained: &Runs) -> Runs {
+pub(super) fn complete_runs(schedule: &Definition, info: &ScheduleInfo, retained: &Runs) -> Runs {
     let oldest_retained = retained.iter().map(|run| run.due).min();
     let mut expired: Vec<Run> = Vec::new();
     for run in info.recent_actions.iter().filter_map(|action| action.to_run(schedule)) {

@@ -24,7 +24,7 @@ const MAX_EXTRA_PAGES: usize = 12;
 const ENDED_AFTER_WORK: &str = "state=success&state=failed&state=skipped&duration_gte=0.01";
 
 #[derive(Debug, Deserialize)]
-struct ListedPool {
+pub(super) struct ListedPool {
     name: String,
     /// -1 means unlimited.
     slots: i64,
@@ -34,7 +34,7 @@ struct ListedPool {
 }
 
 #[derive(Debug, Deserialize)]
-struct WaitingTask {
+pub(super) struct WaitingTask {
     dag_id: String,
     pool_slots: u64,
     /// Airflow 2 lacks it.

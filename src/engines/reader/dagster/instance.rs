@@ -27,7 +27,7 @@ struct InstanceData<T> {
 }
 
 #[derive(Deserialize)]
-struct Health {
+pub(in crate::reader) struct Health {
     health: Daemons,
 }
 
@@ -44,7 +44,7 @@ struct Daemon {
 }
 
 #[derive(Deserialize)]
-struct Pools {
+pub(in crate::reader) struct Pools {
     pools: Vec<Pool>,
 }
 

@@ -182,6 +182,15 @@ fn runs<'a>(data: &'a Value, list: &str) -> impl Iterator<Item = &'a Value> + us
     data[list]["results"].as_array().into_iter().flatten()
 }
 
+/// Translates one object with the fields of both queries, and discards the result. It is for the fuzz target.
+pub(in crate::reader) fn translate_pools(json: &Value, now: UnixMillis) {
+    let Ok(Load { limits, queue }) = Load::deserialize(json) else { return };
+    for pool in limits.concurrency_limits {
+        let (_, since) = pool.load(&queue, &mut Some(1), now);
+        let _ = runs(json, "ended").any(|run| pool.was_freed_by(run, since));
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::{Pool, UnixMillis, json};

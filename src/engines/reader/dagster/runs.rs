@@ -237,6 +237,17 @@ impl DagsterReader {
         Ok(Some(Cause::Reported { summary, error }))
     }
 
+    /// Translates one page of attempts, and then applies it as a list of changes. It is for the fuzz target.
+    pub(in crate::reader) fn translate_runs(&self, json: &Value, pipeline: &Definition) -> Runs {
+        let attempts = RunsData::deserialize(json).map_or_default(|data| data.runs.results);
+        let pages = TriggeredRuns { reader: self, names: Names::of(pipeline), tick_times: BTreeMap::new() };
+        let runs = pages.to_runs(&attempts);
+        for attempt in &attempts {
+            record_change(&mut Changes::default(), &Known { pipeline, runs: &runs }, attempt);
+        }
+        runs
+    }
+
     /// Returns an attempt's status, and the next 1,000 events of its log after `cursor`.
     async fn read_log_page(&self, id: &str, cursor: Option<&str>) -> Result<ExplainedRun, RequestError> {
         let query = format!(
@@ -273,7 +284,7 @@ fn record_change(changes: &mut Changes, known: &Known<'_>, attempt: &Attempt) {
 }
 
 #[derive(Deserialize)]
-struct ExplainedData {
+pub(in crate::reader) struct ExplainedData {
     run: ExplainedRun,
 }
 

@@ -25,7 +25,7 @@ use quorate_pipelines::Labels;
 use quorate_types::{UnixMillis, null_as_empty};
 
 #[derive(Deserialize)]
-struct WorkspaceData {
+pub(in crate::reader) struct WorkspaceData {
     workspace: Workspace,
 }
 

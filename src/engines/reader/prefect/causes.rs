@@ -25,7 +25,7 @@ const ERROR_LEVEL: u8 = 40;
 
 /// A work pool, or one of its queues.
 #[derive(Deserialize)]
-struct Queue {
+pub(in crate::reader) struct Queue {
     name: String,
     #[serde(default)]
     is_paused: bool,
@@ -35,13 +35,13 @@ struct Queue {
 }
 
 #[derive(Deserialize)]
-struct Log {
+pub(in crate::reader) struct Log {
     message: String,
 }
 
 /// The heartbeats of one run.
 #[derive(Deserialize)]
-struct EventCount {
+pub(in crate::reader) struct EventCount {
     value: String,
     end_time: Time,
 }

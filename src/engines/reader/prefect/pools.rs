@@ -10,7 +10,7 @@ mod tests;
 use std::collections::BTreeMap;
 
 use serde::Deserialize;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use self::inner_limits::Startable;
 use super::PrefectReader;
@@ -191,4 +191,18 @@ fn is_moving(late: &[&PoolRun], last_end: Option<UnixMillis>, now: UnixMillis) -
     let oldest_wait = late.iter().filter_map(|run| Some(run.expected_start_time?.0)).min();
     // `None` is less than any time, so a pool without a recent end is not moving.
     last_end > Some(Backlog::moving_since(oldest_wait, now))
+}
+
+/// Evaluates each pool in one object with all lists, and discards the results. It is for the fuzz target.
+pub(in crate::reader) fn translate_pools(json: &Value, now: UnixMillis) {
+    let queues: Vec<Queue> = Vec::deserialize(&json["work_queues"]).unwrap_or_default();
+    let deployments = Vec::deserialize(&json["deployments"]).unwrap_or_default();
+    let holders = Vec::deserialize(&json["flow_runs"]).unwrap_or_default();
+    let late: Vec<PoolRun> = Vec::deserialize(&json["flow_runs"]).unwrap_or_default();
+    for pool in &queues {
+        pool.is_tightest(&queues, &deployments);
+        occupancy::could_have_been_full(pool, &holders);
+        occupancy::was_full(pool, &holders);
+        is_moving(&Vec::from_iter(late.iter().filter(|run| run.is_in(pool))), Some(now), now);
+    }
 }

@@ -12,7 +12,7 @@ use crate::{
 };
 
 #[derive(Deserialize)]
-struct HistoryResponse {
+pub(in crate::reader) struct HistoryResponse {
     history: Events,
 }
 
@@ -92,7 +92,7 @@ impl TemporalReader {
 
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-struct DescribedWorkflow {
+pub(in crate::reader) struct DescribedWorkflow {
     execution_config: ExecutionConfig,
     pending_workflow_task: Option<PendingTask>,
     pending_activities: Vec<PendingTask>,

@@ -19,7 +19,7 @@ pub(super) struct Startable {
 }
 
 #[derive(Deserialize)]
-struct Deployment {
+pub(super) struct Deployment {
     id: String,
     work_pool_name: Option<String>,
     work_queue_name: Option<String>,
@@ -85,7 +85,7 @@ impl Queue {
     ///
     /// For example, a pool of 5 has two late deployments. With a limit of 2 each, they can use only 4 slots,
     /// and the result is `false`. With a limit of 3 each, it is `true`.
-    fn is_tightest(&self, queues: &[Self], late: &[Deployment]) -> bool {
+    pub(super) fn is_tightest(&self, queues: &[Self], late: &[Deployment]) -> bool {
         let allowed_in = |queue: &Self| {
             let its_deployments = late.iter().filter(|deployment| deployment.is_in(self, queue));
             let by_deployments = its_deployments.map(Deployment::limit).fold(0, u64::saturating_add);

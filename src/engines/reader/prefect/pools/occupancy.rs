@@ -20,7 +20,7 @@ const SLOT_HOLDING_STATES: [&str; 2] = ["PENDING", "RUNNING"];
 
 /// A run that holds a slot, or has recently ended.
 #[derive(Deserialize)]
-struct SlotHolder {
+pub(super) struct SlotHolder {
     work_pool_id: Option<String>,
     start_time: Option<Time>,
     end_time: Option<Time>,
@@ -96,7 +96,7 @@ impl PrefectReader {
 }
 
 /// Returns whether the pool has no more free slots than its `ended` runs have freed.
-fn could_have_been_full(pool: &Queue, ended: &[SlotHolder]) -> bool {
+pub(super) fn could_have_been_full(pool: &Queue, ended: &[SlotHolder]) -> bool {
     let freed = ended.iter().filter(|run| run.is_in(pool)).count() as u64;
     pool.concurrency_limit
         .zip(pool.active_slots)
@@ -104,7 +104,7 @@ fn could_have_been_full(pool: &Queue, ended: &[SlotHolder]) -> bool {
 }
 
 /// Returns whether all the pool's slots were held just before one of its runs ended.
-fn was_full(pool: &Queue, holders: &[SlotHolder]) -> bool {
+pub(super) fn was_full(pool: &Queue, holders: &[SlotHolder]) -> bool {
     let Some(limit) = pool.concurrency_limit else { return false };
     let its_runs = Vec::from_iter(holders.iter().filter(|run| run.is_in(pool)));
     let count_held_before = |time| its_runs.iter().filter(|run| run.held_slot_before(time)).count() as u64;
