@@ -22,6 +22,8 @@ pub use gauges::gauge_names;
 pub use history::{IncidentChange, IncidentEvent};
 pub use report::{EngineProblem, PipelineExplanation, PipelineReport, Report, Summary};
 pub use status::{EngineStatus, ListedIncident, WatchStatus};
+#[doc(hidden)]
+pub use watcher::resume_without_engines;
 pub use watcher::{
     ClusterLinks, DEFAULT_WATCH_ADDRESS, MetricsTarget, ReplicaAddress, StartError, WatchSettings, Watcher,
 };

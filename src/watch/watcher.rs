@@ -5,6 +5,7 @@
 
 mod engine;
 mod export;
+mod offline;
 mod outage;
 pub(crate) mod queries;
 mod replica;
@@ -24,7 +25,7 @@ use self::{
     shared::SharedState,
     state::{StateDirectory, WatchState},
 };
-pub use self::{export::MetricsTarget, replica::ReplicaAddress};
+pub use self::{export::MetricsTarget, offline::resume_without_engines, replica::ReplicaAddress};
 use crate::config::{EngineName, EngineSettings, PrometheusSettings};
 use quorate_api::{
     listener::{ApiListener, ListenerConfig, ListenerSetupError},

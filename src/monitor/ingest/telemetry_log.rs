@@ -22,6 +22,8 @@ use std::{
 };
 use tokio::sync::oneshot;
 
+#[doc(hidden)]
+pub use self::replay::replay_file;
 use self::{record::Record, writer::Writer};
 pub(crate) use self::{
     record::{Event, LoggedRequest},

@@ -15,5 +15,7 @@ mod words;
 pub use links::{PageLinkError, PageLinks};
 pub use pager::{Assessment, MAX_SILENCE, Pager, SilenceError, TestResult};
 pub use settings::{DestinationText, PagerSettings, PagerText, RouteText};
+#[doc(hidden)]
+pub use state_file::parse_state_file;
 pub use state_file::{STATE_FILE, StateFile};
 pub use words::{Sender, Text, host_name};

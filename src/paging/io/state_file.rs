@@ -161,7 +161,16 @@ fn keep_unreadable(path: &Path, error: &dyn std::error::Error) {
 }
 
 fn read_contents(path: &Path) -> io::Result<Contents> {
-    let contents: Contents = serde_json::from_slice(&fs::read(path)?)?;
+    parse_contents(&fs::read(path)?)
+}
+
+/// Returns the sender's state and the delivery state in a file's contents. It is for the fuzz target.
+pub fn parse_state_file(bytes: &[u8]) -> io::Result<(Value, DeliveryState)> {
+    parse_contents(bytes).map(|contents| (contents.sender, contents.delivery))
+}
+
+fn parse_contents(bytes: &[u8]) -> io::Result<Contents> {
+    let contents: Contents = serde_json::from_slice(bytes)?;
     if contents.version != VERSION {
         return Err(io::Error::other(format!("its format {} is from a later release", contents.version)));
     }

@@ -11,7 +11,7 @@ use super::{Entry, Fleet};
 use crate::incidents::MIN_ABSENCE;
 use quorate_engines::{
     facts::{Component, LoadError},
-    reader::{Definition, Retention},
+    reader::{Definition, History, Retention},
 };
 use quorate_pipelines::{Interval, Pause, Run, RunState, Status, Trigger, Verdict};
 use quorate_types::{Millis, UnixMillis};
@@ -136,6 +136,16 @@ impl FleetMemory {
         let was_paused = known.pauses.iter().any(|pause| pause.during.end.is_none());
         entry.record_pause_change(was_paused, entry.definition.is_paused, previous, now);
         entry
+    }
+
+    /// Judges each stored definition by its remembered runs alone. It is for the fuzz target.
+    pub(crate) fn judge_stored_pipelines(mut self, now: UnixMillis) -> Vec<Entry> {
+        self.end_outage(now);
+        let judge = |definition| {
+            let entry = self.recall(Entry::new(definition, &[], now), self.listed_at, now);
+            entry.with_history(History::default(), None, &self.outages, now)
+        };
+        self.pipelines.values().filter_map(|known| known.definition.clone()).map(judge).collect()
     }
 }
 

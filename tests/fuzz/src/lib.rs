@@ -19,6 +19,7 @@ mod grpc;
 pub mod journal;
 pub mod lineage;
 pub mod messages;
+pub mod pages;
 pub mod pipelines;
 pub mod relay;
 pub mod script;
@@ -26,6 +27,7 @@ pub mod seeds;
 pub mod senders;
 pub mod snapshots;
 pub mod telemetry;
+pub mod telemetry_log;
 pub mod world;
 
 use peak_alloc::PeakAlloc;
@@ -117,6 +119,12 @@ pub const TARGETS: &[FuzzTarget] = &[
     },
     FuzzTarget { name: "samples", run: telemetry::fuzz_samples, base_bytes: 64 * KIB, bytes_per_byte: 256 },
     FuzzTarget { name: "senders", run: senders::fuzz_senders, base_bytes: 4 * MIB, bytes_per_byte: 8192 },
+    FuzzTarget {
+        name: "telemetry_log",
+        run: telemetry_log::fuzz_replay,
+        base_bytes: 48 * MIB,
+        bytes_per_byte: 8192,
+    },
     FuzzTarget { name: "lineage", run: lineage::fuzz_events, base_bytes: 2 * MIB, bytes_per_byte: 4096 },
     FuzzTarget { name: "lineage_sql", run: lineage::fuzz_sql, base_bytes: 2 * MIB, bytes_per_byte: 4096 },
     FuzzTarget {
@@ -140,6 +148,7 @@ pub const TARGETS: &[FuzzTarget] = &[
         base_bytes: 64 * KIB,
         bytes_per_byte: TOML_BYTES_PER_BYTE,
     },
+    FuzzTarget { name: "pages", run: pages::fuzz_state_file, base_bytes: MIB, bytes_per_byte: 512 },
     FuzzTarget {
         name: "credentials",
         run: credentials::fuzz_credentials,

@@ -89,12 +89,14 @@ pub fn all_seeds() -> Vec<Seed> {
         crate::api::seeds(),
         crate::backtest::seeds(),
         crate::credentials::seeds(),
+        crate::pages::seeds(),
         crate::pipelines::seeds(),
         crate::evidence::seeds(),
         crate::lineage::seeds(),
         crate::messages::pbft_seeds(),
         crate::relay::seeds(),
         crate::senders::seeds(),
+        crate::telemetry_log::seeds(),
     ];
     parts.into_iter().flatten().collect()
 }
@@ -459,7 +461,7 @@ fn telemetry_seeds() -> Vec<Seed> {
 
 /// Returns a remote write `WriteRequest` for one counter, with a sample at the current time and a staleness
 /// marker.
-fn remote_write_request() -> Vec<u8> {
+pub(crate) fn remote_write_request() -> Vec<u8> {
     let field = |tag: u8, bytes: &[u8]| {
         let length = u8::try_from(bytes.len()).expect("a seed is small");
         [&[tag, length], bytes].concat()
@@ -480,7 +482,7 @@ fn remote_write_request() -> Vec<u8> {
     field(0x0a, &[labels.concat(), samples.concat()].concat())
 }
 
-fn json_samples_body() -> Vec<u8> {
+pub(crate) fn json_samples_body() -> Vec<u8> {
     let sample = |kind: &str, value: serde_json::Value| {
         json!({"name": "queue", "at_ms": NOW.as_millis(), "value": value, "kind": kind,
             "attributes": {"pool": "extract", "shard": 3, "eager": true}})
@@ -490,7 +492,7 @@ fn json_samples_body() -> Vec<u8> {
     json!({"source": "engine", "samples": samples}).to_string().into_bytes()
 }
 
-fn gauge_body() -> Vec<u8> {
+pub(crate) fn gauge_body() -> Vec<u8> {
     let nanos = u128::from(NOW.as_millis()) * 1_000_000;
     let point = json!({
         "attributes": [{"key": "pool_name", "value": {"stringValue": "extract_pool"}}],

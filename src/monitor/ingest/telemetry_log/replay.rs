@@ -202,3 +202,16 @@ impl Replayed {
         self.closed_until = Some(until);
     }
 }
+
+/// Replays the contents of one file, as for a replica that has never reported. It is for the fuzz target.
+#[must_use]
+pub fn replay_file(bytes: &[u8], empty_monitor: Monitor, started_at: UnixMillis) -> Option<Monitor> {
+    let (types, hints) = Default::default();
+    let replay = Replay { empty_monitor, started_at, reported_until: None, types, hints };
+    let mut replayed = None;
+    // The records before a damaged one still count.
+    let _ = replay.apply_file(bytes, &mut replayed);
+    let mut monitor = replayed.filter(|replayed| replay.is_usable(replayed, 0))?.monitor;
+    monitor.resume(replay.empty_monitor.window_length(), started_at);
+    Some(monitor)
+}
