@@ -76,9 +76,11 @@ def snapshot_query(lab: Lab) -> str:
         due, queued = "run_after", "coalesce(queued_at, start_date, run_after)"
         by_pipeline = "run_type = 'operator_triggered' OR triggered_by = 'OPERATOR'"
         next_due = "next_dagrun_create_after"
+    # The API of Airflow 2 cannot sort by the due time, so a manual run can take another place in a page.
+    sort_key = "execution_date" if lab.is_airflow_2 else due
     runs = f"""
         SELECT run_id AS id, {milliseconds(due)} AS due, {milliseconds(queued)} AS queued,
-            {milliseconds("end_date")} AS ended, updated_at,
+            {milliseconds("end_date")} AS ended, {milliseconds(sort_key)} AS sort_key, updated_at,
             CASE state WHEN 'success' THEN 'succeeded' WHEN 'failed' THEN 'failed' ELSE 'open' END AS state,
             CASE WHEN run_type = 'scheduled' THEN 'schedule'
                 -- A backfill changes the type of a scheduled run that it repeats.
@@ -105,13 +107,14 @@ def expected_run(stored: Record, held: Record | None) -> Record:
 
 def needed_runs(runs: list[Record]) -> list[Record]:
     """Returns the open runs, the newest 21 automatic successes, the automatic runs since the oldest of those
-    that are among the newest 100 runs, and the newest 20 ended runs."""
+    that are on the API's first page of 100 runs, and the newest 20 ended runs."""
     successes = [run for run in runs if run["trigger"] != "manual" and run["state"] == "succeeded"]
     since = successes[-SUCCESSES_NEEDED]["due"] if len(successes) >= SUCCESSES_NEEDED else 0
+    first_page = sorted(runs, key=lambda run: run["sort_key"])[-PAGE_SIZE:]
     return [
         *(run for run in runs if run["state"] == "open"),
         *successes[-SUCCESSES_NEEDED:],
-        *(run for run in runs[-PAGE_SIZE:] if run["trigger"] != "manual" and run["due"] >= since),
+        *(run for run in first_page if run["trigger"] != "manual" and run["due"] >= since),
         *[run for run in runs if run["state"] != "open"][-20:],
     ]
 
