@@ -159,6 +159,8 @@ def check_reports(world):
 
 
 def agree_on_future_time(world):
+    # Across a restart, the hour counts as time that has passed, so a threat from earlier outages would page.
+    world.wait_until(lambda: "threat level has been" not in world.attempt("status").stdout, "calm", 180)
     restart(clock=HOUR)(world)
     ahead = (time.time() + HOUR - 60) * 1000
     world.wait_until(lambda: status_of(world, "r0").get("agreed_time_ms", 0) > ahead, "the future")
