@@ -15,7 +15,7 @@ use crate::{
 use quorate_config::PolicyFile;
 use quorate_runtime::{config_file::ConfigText, durable::replace_private_file, text_file};
 use quorate_team::{TeamDirectory, add_watcher, switch_to_remedies};
-use quorate_watch::WatchStatus;
+use quorate_watch::{EngineStatus, WatchStatus};
 
 /// How often to ask the watcher whether it has read the engine. That takes 80 s for 1,000 DAGs.
 const MAX_ATTEMPTS: u32 = 300;
@@ -80,9 +80,7 @@ async fn await_watcher(team: &TeamDirectory) -> Result<(), Failure> {
     let access = AccessFlags { root: Some(team.profile()), ..AccessFlags::default() };
     for attempt in 0..MAX_ATTEMPTS {
         match WatcherClient::ask_team::<WatchStatus>(&access, quorate_api::routes::INCIDENTS).await {
-            Some(Ok(status)) if status.engines.iter().all(|engine| engine.read_at_ms.is_some()) => {
-                return Ok(());
-            }
+            Some(Ok(status)) if status.engines.iter().all(is_read) => return Ok(()),
             // The watcher does not respond, although it has had enough time to start.
             Some(Err(_)) | None if attempt >= START_ATTEMPTS => break,
             Some(_) | None => tokio::time::sleep(Duration::from_secs(1)).await,
@@ -90,4 +88,37 @@ async fn await_watcher(team: &TeamDirectory) -> Result<(), Failure> {
     }
     Err(Failure::operation_error(anyhow!("nothing was signed, because the watcher has not read the engine"))
         .with_hint("restart `quorate up` with this release, check `quorate status`, and run this again; or delete watch.toml, and restart it"))
+}
+
+/// Returns whether the watcher can read the engine's runs, and not only its list of pipelines. Single pipelines may
+/// stay unknown for good, and get a page of their own.
+fn is_read(engine: &EngineStatus) -> bool {
+    let (Some(all), Some(unknown), Some(not_judged)) = (engine.pipelines, engine.unknown, engine.not_judged)
+    else {
+        return false;
+    };
+    unknown == 0 || unknown + not_judged < all
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{EngineStatus, is_read};
+
+    #[test]
+    fn an_engine_is_not_read_while_every_pipeline_that_needs_a_verdict_is_unknown() {
+        let engine = |pipelines, unknown, not_judged| EngineStatus {
+            name: "airflow".to_owned(),
+            url: String::new(),
+            read_at_ms: None,
+            pipelines,
+            unknown: Some(unknown),
+            not_judged: Some(not_judged),
+            vanished: Vec::new(),
+        };
+        assert!(!is_read(&engine(None, 0, 0)));
+        assert!(!is_read(&engine(Some(3), 3, 0)));
+        assert!(!is_read(&engine(Some(3), 2, 1)));
+        assert!(is_read(&engine(Some(3), 1, 1)));
+        assert!(is_read(&engine(Some(0), 0, 0)));
+    }
 }
