@@ -165,9 +165,48 @@ fn lock(directory: &Path) -> Result<FileLock, StartError> {
 
 #[cfg(test)]
 mod tests {
-    use std::path::Path;
+    use std::{fs, io::Read as _, path::Path};
 
-    use super::derive_sender_id;
+    use flate2::read::GzDecoder;
+    use serde_json::{Value, json};
+
+    use super::{STATE_FILE, WatchState, derive_sender_id};
+    use quorate_paging::DeliveryState;
+
+    /// Fails unless `read` has every value of `stored`. A later version may add fields.
+    fn assert_has_all(read: &Value, stored: &Value, place: &str) {
+        match (stored, read) {
+            (Value::Object(fields), _) => {
+                for (key, value) in fields {
+                    assert_has_all(&read[key], value, &format!("{place}.{key}"));
+                }
+            }
+            (Value::Array(items), Value::Array(read)) if items.len() == read.len() => {
+                for (item, read) in items.iter().zip(read) {
+                    assert_has_all(read, item, place);
+                }
+            }
+            _ => assert_eq!(read, stored, "{place}"),
+        }
+    }
+
+    #[test]
+    fn the_state_that_a_release_stored_is_read_whole() {
+        let released = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/data/released/0.4.0");
+        for name in ["airflow", "remedies", "temporal", "kubernetes", "silenced"] {
+            let compressed = fs::read(released.join(format!("{name}.pages.gz"))).unwrap();
+            let mut bytes = Vec::new();
+            GzDecoder::new(&compressed[..]).read_to_end(&mut bytes).unwrap();
+            let directory = tempfile::tempdir().unwrap();
+            fs::write(directory.path().join(STATE_FILE), &bytes).unwrap();
+            let stored: Value = serde_json::from_slice(&bytes).unwrap();
+
+            let (_, state) = WatchState::read(directory.path(), &[]);
+            assert_has_all(&json!(state), &stored["sender"], name);
+            let delivery: DeliveryState = serde_json::from_value(stored["delivery"].clone()).unwrap();
+            assert_has_all(&json!(delivery), &stored["delivery"], name);
+        }
+    }
 
     #[test]
     fn the_sender_id_depends_on_the_working_directory_and_the_namespace() {
