@@ -87,17 +87,17 @@ async fn await_watcher(team: &TeamDirectory) -> Result<(), Failure> {
         }
     }
     Err(Failure::operation_error(anyhow!("nothing was signed, because the watcher has not read the engine"))
-        .with_hint("restart `quorate up` with this release, check `quorate status`, and run this again; or delete watch.toml, and restart it"))
+        .with_hint("check that `quorate up` runs this release, and that `quorate status` shows judged pipelines, for which the login must read runs; then run this again, or delete watch.toml and restart `quorate up`"))
 }
 
 /// Returns whether the watcher can read the engine's runs, and not only its list of pipelines. Single pipelines may
-/// stay unknown for good, and get a page of their own.
+/// stay unknown for good, and get a page of their own. An empty list is usually a missing permission.
 fn is_read(engine: &EngineStatus) -> bool {
     let (Some(all), Some(unknown), Some(not_judged)) = (engine.pipelines, engine.unknown, engine.not_judged)
     else {
         return false;
     };
-    unknown == 0 || unknown + not_judged < all
+    all > 0 && (unknown == 0 || unknown + not_judged < all)
 }
 
 #[cfg(test)]
@@ -119,6 +119,7 @@ mod tests {
         assert!(!is_read(&engine(Some(3), 3, 0)));
         assert!(!is_read(&engine(Some(3), 2, 1)));
         assert!(is_read(&engine(Some(3), 1, 1)));
-        assert!(is_read(&engine(Some(0), 0, 0)));
+        assert!(is_read(&engine(Some(2), 0, 2)));
+        assert!(!is_read(&engine(Some(0), 0, 0)));
     }
 }
