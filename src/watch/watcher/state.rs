@@ -178,7 +178,8 @@ mod tests {
         match (stored, read) {
             (Value::Object(fields), _) => {
                 for (key, value) in fields {
-                    assert_has_all(&read[key], value, &format!("{place}.{key}"));
+                    let place = format!("{place}.{key}");
+                    assert_has_all(read.get(key).expect(&place), value, &place);
                 }
             }
             (Value::Array(items), Value::Array(read)) if items.len() == read.len() => {

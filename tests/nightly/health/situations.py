@@ -159,8 +159,11 @@ def check_reports(world):
 
 
 def agree_on_future_time(world):
+    def is_calm():
+        return all(problem["kind"] != "threat" for problem in read_status(world)[1][0]["cluster_problems"])
+
     # Across a restart, the hour counts as time that has passed, so a threat from earlier outages would page.
-    world.wait_until(lambda: "threat level has been" not in world.attempt("status").stdout, "calm", 180)
+    world.wait_until(is_calm, "the threat level to fall", 180)
     restart(clock=HOUR)(world)
     ahead = (time.time() + HOUR - 60) * 1000
     world.wait_until(lambda: status_of(world, "r0").get("agreed_time_ms", 0) > ahead, "the future")
