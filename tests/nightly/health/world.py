@@ -64,7 +64,7 @@ class World(Cluster):
         self.names = REPLICAS[:size]
         self.replicas = [self.url(name) for name in self.names]
         self.environment |= {"QUORATE_REPLICAS": ",".join(self.replicas), "QUORATE_ROOT": "data/root.json"}
-        # After a lost quorum, each view takes up to 8 s, and a stall that outlasts this delay pages anew.
+        # After a lost quorum, each view takes up to 8 s, and a stall that outlasts this delay pages again.
         self.page_after = 10 if size == 1 else 25
         self.policies = policies
         self.targets = targets_of(policies)
