@@ -83,7 +83,7 @@ impl Replay {
         let Some(mut replayed) = replayed.filter(|replayed| self.is_usable(replayed, expected_next)) else {
             tracing::warn!(
                 target: LOG_TARGET,
-                "the telemetry log does not reach this replica's newest report, or is over an hour old; \
+                "the telemetry log does not reach this replica's newest report, is over an hour old, or is dated in the future; \
                  events since each sender's previous export are not counted"
             );
             return None;
@@ -141,7 +141,8 @@ impl Replay {
                 requests: 0,
             });
             replayed.next = record.number.wrapping_add(1);
-            replayed.newest_at = record.at;
+            // After the clock was set back, the last record is not the newest.
+            replayed.newest_at = replayed.newest_at.max(record.at);
             match record.event {
                 // The monitor was just created, so there is nothing to resume.
                 Event::Started if is_first => {}

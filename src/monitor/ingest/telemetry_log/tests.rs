@@ -114,6 +114,30 @@ async fn a_log_is_used_only_if_it_is_unbroken_up_to_the_newest_report() {
 }
 
 #[tokio::test]
+async fn a_log_from_the_future_is_not_used_although_its_last_request_came_after_the_clock_was_set_back() {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let log = TelemetryLog::open(directory.path());
+    start(&log, 200, None).await;
+    run(&log, 20..=22).await;
+    run(&log, 3..=3).await;
+    assert!(start(&log, 36, None).await.is_none());
+
+    // The records that follow are a new log.
+    run(&log, 4..=6).await;
+    assert_eq!(restart(directory.path(), 72, 60).await, Some(Quantity::ONE));
+}
+
+#[tokio::test]
+async fn old_files_are_still_deleted_after_the_clock_was_set_back_by_a_day() {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let log = TelemetryLog::open(directory.path());
+    start(&log, 86_400, None).await;
+    run(&log, 8_640..=8_650).await;
+    let files = run(&log, 0..=100).await;
+    assert!((10..=12).contains(&files.len()), "five minutes are ten files: {files:?}");
+}
+
+#[tokio::test]
 async fn a_process_that_never_reports_leaves_its_events_to_the_next() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let log = TelemetryLog::open(directory.path());

@@ -31,6 +31,8 @@ const FILES_IN_FULL_LOG: u64 = 32;
 const FILE_PERIOD: Millis = Millis::from_secs(30);
 /// A log that covers less than the usual export interval is not worth its writes.
 const MIN_USEFUL_PERIOD: Millis = Millis::from_secs(60);
+/// After a larger step back of the clock, the files would not age.
+const MAX_STEP_BACK: Millis = Millis::from_secs(5 * 60);
 const RETRY_DELAY: Millis = Millis::from_secs(10 * 60);
 /// How long a hung disk may delay a start or a shutdown.
 pub(super) const FLUSH_TIMEOUT: Duration = Duration::from_secs(5);
@@ -95,6 +97,9 @@ impl Writer {
     fn execute(&mut self, command: Command) {
         match command {
             Command::Append { record, body, retention } => {
+                if self.newest_at.since(record.at) > MAX_STEP_BACK {
+                    self.start_over();
+                }
                 self.newest_at = record.at;
                 // After a failure, records are discarded until the retry delay has passed.
                 if record.at >= self.paused_until
@@ -194,6 +199,13 @@ impl Writer {
         );
         self.paused_until = self.newest_at.plus(RETRY_DELAY);
         self.delete_all();
+    }
+
+    /// Deletes the log, and forgets the times that a clock which was set back has left in the future.
+    fn start_over(&mut self) {
+        self.delete_all();
+        self.running_since = None;
+        self.paused_until = UnixMillis::ZERO;
     }
 
     fn delete_all(&mut self) {
