@@ -89,9 +89,10 @@ fn group_agent_failures(problems: &[Problem]) -> Vec<Problem> {
 
 /// Assigns each paging fault to a page, and returns the open pages. If the replica `has_watcher`, the watcher
 /// already pages for each broken pipeline. A failing agent then gets one page for its engine, instead of a
-/// second page for each pipeline.
+/// second page for each pipeline. `earlier` is the result of the previous call.
 pub(super) fn pages(
     tracker: &mut Tracker,
+    earlier: &[Incident],
     problems: &[Problem],
     genesis: Option<&Genesis>,
     now: UnixMillis,
@@ -117,7 +118,14 @@ pub(super) fn pages(
         let (_, membership) = members[0];
         let cause = listed.get(&membership.cause.key()).copied().unwrap_or(&membership.cause);
         let members = Vec::from_iter(members.into_iter().map(|(entry, _)| entry));
-        pages.push(build_page(key, cause, &members, genesis));
+        let mut page = build_page(key, cause, &members, genesis);
+        // Members end one after another, and each new title would be posted as a call for a person.
+        if members.iter().all(|entry| entry.health.is_recovering())
+            && let Some(earlier) = earlier.iter().find(|earlier| earlier.key == page.key)
+        {
+            page.message.clone_from(&earlier.message);
+        }
+        pages.push(page);
     }
     pages
 }
@@ -377,6 +385,30 @@ mod tests {
         super::{Fault, list_problems, policies::PAGE_NOW, tracker::Observation},
         Millis, ProblemKind, Subject, Tracker, UnixMillis, pages,
     };
+    use quorate_paging::Input;
+
+    #[test]
+    fn a_page_gets_the_title_of_its_last_member_only_if_that_is_still_broken() {
+        let (now, page_after) = (UnixMillis::ZERO, Millis::from_secs(600));
+        let [cause, stall] = [ProblemKind::QuorumLost, ProblemKind::Stalled]
+            .map(|kind| Fault::new(kind, Subject::Cluster, ""));
+        for is_recovering in [false, true] {
+            let mut tracker = Tracker::default();
+            for fault in [&cause, &stall] {
+                tracker.observe(&fault.problem.key(), Observation::of(PAGE_NOW, fault.clone()), true, now);
+            }
+            let problems = list_problems(vec![cause.clone(), stall.clone()]);
+            let first = pages(&mut tracker, &[], &problems, None, now, page_after, false);
+
+            tracker.observe(&cause.problem.key(), Input::Good { lasts: Millis::ZERO }.into(), true, now);
+            if is_recovering {
+                tracker.observe(&stall.problem.key(), Input::Good { lasts: page_after }.into(), true, now);
+            }
+            let last = pages(&mut tracker, &first, &[], None, now, page_after, false);
+            assert_eq!((first.len(), last.len()), (1, 1));
+            assert_eq!(last[0].message.title == first[0].message.title, is_recovering);
+        }
+    }
 
     #[test]
     fn a_failing_agent_pages_once_if_a_watcher_pages_for_each_pipeline() {
@@ -400,7 +432,8 @@ mod tests {
             }
             // A new process has listed no problems yet, and must keep the same pages.
             for problems in [list_problems(faults), Vec::new()] {
-                let open = pages(&mut tracker, &problems, None, now, Millis::from_secs(600), has_watcher);
+                let open =
+                    pages(&mut tracker, &[], &problems, None, now, Millis::from_secs(600), has_watcher);
                 assert_eq!(Vec::from_iter(open.iter().map(|page| page.key.as_str())), expected);
                 assert_eq!(open[0].message.title.starts_with("quorate's agent"), has_watcher);
             }

@@ -331,6 +331,7 @@ impl ProblemWatch {
         let genesis = state.map(ReplicatedState::genesis);
         let mut open = incidents::pages(
             &mut self.memory.faults,
+            &self.memory.pages,
             problems,
             genesis,
             clock,
@@ -342,10 +343,8 @@ impl ProblemWatch {
             open.retain(|page| self.memory.pages.iter().all(|stored| stored.key != page.key));
             open.extend_from_slice(&self.memory.pages);
         }
-        // Keep a copy in the stored memory, for the next start.
-        if self.memory.faults.has_changed {
-            self.memory.pages.clone_from(&open);
-        }
+        // Keep a copy for the next call and the next start.
+        self.memory.pages.clone_from(&open);
         // A brief warning, such as one that a start causes, is not worth a message.
         // It must last for half of the time after which a fault pages.
         let has_lasted = |problem: &Problem| {
