@@ -295,7 +295,11 @@ SITUATIONS = [
         then=check_stop_fails,
         sizes=(4,),
     ),
-    Situation("the quorum is back", arrange=restart("r2", "r3"), then=history_has("outage"), sizes=(4,)),
+    # The survivors' view timeouts have grown to 8 s. A quorum that needs them can take longer than this check's
+    # `page_after` to close a window, and the stall then rightly gets a page of its own.
+    Situation(
+        "the quorum is back", arrange=restart("r1", "r2", "r3"), then=history_has("outage"), sizes=(4,)
+    ),
     Situation(
         "one replica starts with its clock an hour ahead",
         ["warning wrong_clock r3"],

@@ -26,7 +26,7 @@ from situations import (
     subject_of,
     wait_for_text,
 )
-from world import World, read_policies
+from world import PAGE_AFTER, World, read_policies
 
 PAGES = 'ALERTS{severity="page",alertstate="firing"}'
 MARKS = {"PAGE": "page", "warn": "warning", "note": "note"}
@@ -106,7 +106,7 @@ def check_situation(world, situation, before):
     retry(check_list, 150)
     if not situation.alerts:
         # A needless page would start after this time.
-        time.sleep(max(0, started + world.page_after + 8 - time.monotonic()))
+        time.sleep(max(0, started + PAGE_AFTER + 8 - time.monotonic()))
         retry(check_list, 30)
     retry(lambda: compare_views(world), 60)
     # After a restart, the alert rules keep earlier pages for 90 s.

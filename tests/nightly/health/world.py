@@ -16,6 +16,7 @@ from typing import Any
 
 from rig import HTTP_ERRORS, REPLICAS, REPOSITORY, Cluster, fetch, make_directory, post_json
 
+PAGE_AFTER = 10
 COUNTERS = ("arrivals", "work", "completions")
 ENGINE_ERROR = "403 Forbidden: <b>@here</b> may not edit pools"
 
@@ -64,8 +65,6 @@ class World(Cluster):
         self.names = REPLICAS[:size]
         self.replicas = [self.url(name) for name in self.names]
         self.environment |= {"QUORATE_REPLICAS": ",".join(self.replicas), "QUORATE_ROOT": "data/root.json"}
-        # After a lost quorum, each view takes up to 8 s, and a stall that outlasts this delay pages again.
-        self.page_after = 10 if size == 1 else 25
         self.policies = policies
         self.targets = targets_of(policies)
         self.depths: dict[str, int | list[int | None] | None] = {}
@@ -128,7 +127,7 @@ class World(Cluster):
             name,
             "run",
             f"--config=data/replicas/{name}/replica.toml",
-            f"--page-after={self.page_after}s",
+            f"--page-after={PAGE_AFTER}s",
             LD_PRELOAD=libraries[0],
             FAKETIME_TIMESTAMP_FILE=str(self.directory / f"{name}.clock"),
             FAKETIME_CACHE_DURATION="1",
