@@ -319,12 +319,16 @@ def one_hung(trial: Trial) -> Script:
     yield from trial.expect_recovery()
 
 
-@situation(forbids_overlap=True, min_period="2m")
+@situation(forbids_overlap=True, min_period="3m")
 def slow_once(trial: Trial) -> Script:
     """One run outlasts its allowance and the next due time, and succeeds: a warning that ends."""
     yield from trial.hang()
     yield trial.sleep(45)
     yield trial.wait_for_level("warning")
+    # Prefect cancels the overlapping run, which is then missed, and owed from this success on. After an
+    # earlier success, it would rightly be late before the next run has ended.
+    due = trial.list_runs("open")[0].due
+    yield Wait("the last third of a period", lambda: 40 <= (now_ms() - due) / 1000 % PERIOD < 55)
     trial.lab.end_open_runs(trial.name, "succeed")
     yield from trial.expect_recovery()
 
