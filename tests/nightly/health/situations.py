@@ -295,7 +295,7 @@ SITUATIONS = [
         then=check_stop_fails,
         sizes=(4,),
     ),
-    # The survivors' view timeouts have grown to 8 s. A quorum that needs them can take longer than this check's
+    # The survivors' view timeouts have grown to 8 s. A quorum that needs them can take longer than
     # `page_after` to close a window, and the stall then rightly gets a page of its own.
     Situation(
         "the quorum is back", arrange=restart("r1", "r2", "r3"), then=history_has("outage"), sizes=(4,)
