@@ -389,7 +389,8 @@ mod tests {
 
     #[test]
     fn a_page_gets_the_title_of_its_last_member_only_if_that_is_still_broken() {
-        let (now, page_after) = (UnixMillis::ZERO, Millis::from_secs(600));
+        let now = UnixMillis::ZERO;
+        let page_after = Millis::from_secs(600);
         let [cause, stall] = [ProblemKind::QuorumLost, ProblemKind::Stalled]
             .map(|kind| Fault::new(kind, Subject::Cluster, ""));
         for is_recovering in [false, true] {
