@@ -79,16 +79,17 @@ pub(crate) fn write_watcher(
     write_engine(directory, settings.starter, engine)
 }
 
-/// Gives a directory a watcher with its agent's login, unless it has one.
-pub fn add_watcher(directory: &TeamDirectory) -> Result<(), TeamError> {
-    if directory.watch_config().is_some() {
-        return Ok(());
-    }
+/// Gives a directory a watcher with its agent's login, unless it has one. Returns the name that the remedies
+/// expect the watcher to use for the engine.
+pub fn add_watcher(directory: &TeamDirectory) -> Result<&'static str, TeamError> {
     let (starter, engine) = find_agents_engine(directory)?;
-    // An earlier attempt may have left a state, whose silences are out of date.
-    let state = directory.watch_state();
-    StateFile::copy_silences(&directory.replica_config()?.data_dir, &state).map_err(at(&state))?;
-    write_engine(directory, starter, engine)
+    if directory.watch_config().is_none() {
+        // An earlier attempt may have left a state, whose silences are out of date.
+        let state = directory.watch_state();
+        StateFile::copy_silences(&directory.replica_config()?.data_dir, &state).map_err(at(&state))?;
+        write_engine(directory, starter, engine)?;
+    }
+    Ok(starter.into())
 }
 
 /// Finds the first Airflow, Prefect or Dagster in the agent's file, and returns its type and its connection

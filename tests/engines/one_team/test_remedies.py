@@ -27,6 +27,10 @@ from playwright.sync_api import expect
 BASE_PORT = 27400
 REPLICA = f"http://127.0.0.1:{BASE_PORT + 2}"
 TERMS_OF_CONSENSUS = r"(?i)\b(epoch|head|height|quorum)\b"
+QUERIES_ONLY = f"""
+prometheus = {{ url = "http://127.0.0.1:{BASE_PORT + 4}" }}
+query = [{{ name = "targets", expr = "count(up)", missing = "unknown" }}]
+"""
 
 
 def blocks(page, language):
@@ -196,6 +200,13 @@ class Remedies(unittest.TestCase):
             cluster.run("policy", "starter"), r"(?s)- policy scheduler-silent.*Nothing was changed"
         )
         self.assertFalse((home / "watch.toml").exists())
+        # A watcher that only reads Prometheus cannot page in place of the old policies.
+        (home / "watch.toml").write_text(QUERIES_ONLY)
+        self.assertIn("give watch.toml an [[engine]]", cluster.attempt("policy", "starter", "--apply").stderr)
+        self.assertIn("scheduler-silent", cluster.run("policy", "list"))
+        (home / "watch.toml").unlink()
+        cluster.stop("up")
+        self.up(home)
         cluster.run("policy", "starter", "--apply")
         self.assertIn("pool-size.up", cluster.run("policy", "list"))
         self.assertIn("newest starter", cluster.run("policy", "starter"))

@@ -1,6 +1,6 @@
 //! `quorate policy starter`: moves a team from the starter that reads pushed metrics to the watcher and its remedies.
 //!
-//! Invariant: the policies that page are removed only after the watcher has read the engine.
+//! Invariant: the policies that page are removed only after the watcher has judged a pipeline of the engine.
 
 use std::time::Duration;
 
@@ -57,10 +57,12 @@ pub(super) async fn run(
     }
 
     // Try the change first. If it cannot be made, a new watcher would page in addition to the old policies.
-    prepare_change(parse()?, &arguments, output).await?;
-    add_watcher(&team)?;
-    output.human_line("waiting for the watcher to read the engine")?;
-    await_watcher(&team).await?;
+    let (_, wanted) = prepare_change(parse()?, &arguments, output).await?;
+    let engine = add_watcher(&team)?;
+    if !wanted.diff.is_empty() {
+        output.human_line("waiting for the watcher to read the engine")?;
+        await_watcher(&team, engine).await?;
+    }
     // The wait can take minutes, so the change is prepared again with a new session.
     let (session, wanted) = prepare_change(parse()?, &arguments, output).await?;
     let code = apply(wanted, &arguments, &session, output).await?;
@@ -74,38 +76,50 @@ pub(super) async fn run(
     Ok(code)
 }
 
-/// Polls the team's watcher once a second until it has read every engine. Fails if it does not respond after
-/// [`START_ATTEMPTS`], or has not finished after [`MAX_ATTEMPTS`].
-async fn await_watcher(team: &TeamDirectory) -> Result<(), Failure> {
+/// Polls the team's watcher once a second until it has judged a pipeline of `engine`. Fails if it does not respond
+/// after [`START_ATTEMPTS`], or has judged none after [`MAX_ATTEMPTS`].
+async fn await_watcher(team: &TeamDirectory, engine: &str) -> Result<(), Failure> {
     let access = AccessFlags { root: Some(team.profile()), ..AccessFlags::default() };
+    let mut hint = "check that `quorate up` runs this release, and that `quorate doctor` accepts watch.toml";
     for attempt in 0..MAX_ATTEMPTS {
         match WatcherClient::ask_team::<WatchStatus>(&access, quorate_api::routes::INCIDENTS).await {
-            Some(Ok(status)) if status.engines.iter().all(is_read) => return Ok(()),
+            Some(Ok(status)) => match status.engines.iter().find(|watched| watched.name == engine) {
+                Some(watched) if has_judged(watched) => return Ok(()),
+                Some(_) => {
+                    hint = "the login must be able to read runs, which `quorate status` shows; if no pipeline has a schedule, keep your policies";
+                }
+                None => {
+                    hint = "give watch.toml an [[engine]] whose name is its type, and restart `quorate up`";
+                    break;
+                }
+            },
             // The watcher does not respond, although it has had enough time to start.
             Some(Err(_)) | None if attempt >= START_ATTEMPTS => break,
-            Some(_) | None => tokio::time::sleep(Duration::from_secs(1)).await,
+            Some(Err(_)) | None => {}
         }
+        tokio::time::sleep(Duration::from_secs(1)).await;
     }
-    Err(Failure::operation_error(anyhow!("nothing was signed, because the watcher has not read the engine"))
-        .with_hint("check that `quorate up` runs this release, and that `quorate status` shows judged pipelines, for which the login must read runs; then run this again, or delete watch.toml and restart `quorate up`"))
+    let error = anyhow!("nothing was signed, because the watcher has judged no pipeline of {engine}");
+    Err(Failure::operation_error(error).with_hint(format!(
+        "{hint}; then run this again, or delete watch.toml and restart `quorate up` to remove the watcher"
+    )))
 }
 
-/// Returns whether the watcher can read the engine's runs, and not only its list of pipelines. Single pipelines may
-/// stay unknown for good, and get a page of their own. An empty list is usually a missing permission.
-fn is_read(engine: &EngineStatus) -> bool {
+/// Returns whether any of the engine's pipelines has a verdict, which shows that the watcher can read their runs.
+fn has_judged(engine: &EngineStatus) -> bool {
     let (Some(all), Some(unknown), Some(not_judged)) = (engine.pipelines, engine.unknown, engine.not_judged)
     else {
         return false;
     };
-    all > 0 && (unknown == 0 || unknown + not_judged < all)
+    unknown + not_judged < all
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{EngineStatus, is_read};
+    use super::{EngineStatus, has_judged};
 
     #[test]
-    fn an_engine_is_not_read_while_every_pipeline_that_needs_a_verdict_is_unknown() {
+    fn only_a_verdict_shows_that_the_watcher_can_page() {
         let engine = |pipelines, unknown, not_judged| EngineStatus {
             name: "airflow".to_owned(),
             url: String::new(),
@@ -115,11 +129,11 @@ mod tests {
             not_judged: Some(not_judged),
             vanished: Vec::new(),
         };
-        assert!(!is_read(&engine(None, 0, 0)));
-        assert!(!is_read(&engine(Some(3), 3, 0)));
-        assert!(!is_read(&engine(Some(3), 2, 1)));
-        assert!(is_read(&engine(Some(3), 1, 1)));
-        assert!(is_read(&engine(Some(2), 0, 2)));
-        assert!(!is_read(&engine(Some(0), 0, 0)));
+        assert!(has_judged(&engine(Some(3), 1, 1)));
+        assert!(!has_judged(&engine(None, 0, 0)));
+        assert!(!has_judged(&engine(Some(3), 3, 0)));
+        assert!(!has_judged(&engine(Some(3), 2, 1)));
+        assert!(!has_judged(&engine(Some(2), 0, 2)));
+        assert!(!has_judged(&engine(Some(0), 0, 0)));
     }
 }
