@@ -151,6 +151,10 @@ pub(crate) async fn run(
             "took over the open pages and silences of the watcher in {}",
             state_dir.display()
         ))?;
+    } else if watch_file.is_some() {
+        output.warn(
+            "found no state of a watcher, so its open pages and silences do not continue; if it has run, delete the new directory, and pass the watcher's --state-dir too",
+        )?;
     }
     super::print_permissions(&directory, Vec::from_iter(genesis.patterns()), output).await?;
     warn_of_obstacles(&directory, &genesis, settings.ports, output).await?;
