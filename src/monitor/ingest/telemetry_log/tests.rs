@@ -138,6 +138,20 @@ async fn old_files_are_still_deleted_after_the_clock_was_set_back_by_a_day() {
 }
 
 #[tokio::test]
+async fn old_files_are_still_deleted_after_the_clock_was_set_back_between_two_processes() {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let log = TelemetryLog::open(directory.path());
+    start(&log, 0, None).await;
+    run(&log, 0..=3).await;
+    run(&log, 8_640..=8_650).await;
+
+    let log = TelemetryLog::open(directory.path());
+    start(&log, 200, None).await;
+    let files = run(&log, 20..=120).await;
+    assert!((10..=12).contains(&files.len()), "five minutes are ten files: {files:?}");
+}
+
+#[tokio::test]
 async fn a_process_that_never_reports_leaves_its_events_to_the_next() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let log = TelemetryLog::open(directory.path());

@@ -114,6 +114,10 @@ impl Writer {
                 // The next record starts a new file, because the last one may be an earlier process's.
                 self.file = None;
                 self.segments = self.list_segments();
+                // The clock may have been set back while no process ran.
+                if let Some(newest) = self.segments.back() {
+                    self.newest_at = self.newest_at.max(newest.began);
+                }
                 drop(reply.send(self.segments.iter().map(|segment| self.path_of(segment)).collect()));
             }
         }
