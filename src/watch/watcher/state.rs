@@ -169,8 +169,10 @@ mod tests {
 
     use flate2::read::GzDecoder;
     use serde_json::{Value, json};
+    use tempfile::TempDir;
 
-    use super::{STATE_FILE, WatchState, derive_sender_id};
+    use super::{STATE_FILE, StateFile, WatchState, derive_sender_id};
+    use quorate_explain::problems::PagingMemory;
     use quorate_paging::DeliveryState;
 
     /// Fails unless `read` has every value of `stored`. A later version may add fields.
@@ -191,22 +193,33 @@ mod tests {
         }
     }
 
+    /// Unpacks a state file of a release into a new directory. Also returns its content.
+    fn unpack_released(name: &str) -> (TempDir, Value) {
+        let released = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/data/released/0.4.0");
+        let compressed = fs::read(released.join(format!("{name}.pages.gz"))).unwrap();
+        let mut bytes = Vec::new();
+        GzDecoder::new(&compressed[..]).read_to_end(&mut bytes).unwrap();
+        let directory = tempfile::tempdir().unwrap();
+        fs::write(directory.path().join(STATE_FILE), &bytes).unwrap();
+        (directory, serde_json::from_slice(&bytes).unwrap())
+    }
+
     #[test]
     fn the_state_that_a_release_stored_is_read_whole() {
-        let released = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/data/released/0.4.0");
-        for name in ["airflow", "remedies", "temporal", "kubernetes", "silenced"] {
-            let compressed = fs::read(released.join(format!("{name}.pages.gz"))).unwrap();
-            let mut bytes = Vec::new();
-            GzDecoder::new(&compressed[..]).read_to_end(&mut bytes).unwrap();
-            let directory = tempfile::tempdir().unwrap();
-            fs::write(directory.path().join(STATE_FILE), &bytes).unwrap();
-            let stored: Value = serde_json::from_slice(&bytes).unwrap();
-
+        for name in ["airflow", "remedies", "prefect", "temporal", "kubernetes", "argo", "silenced"] {
+            let (directory, stored) = unpack_released(name);
             let (_, state) = WatchState::read(directory.path(), &[]);
             assert_has_all(&json!(state), &stored["sender"], name);
             let delivery: DeliveryState = serde_json::from_value(stored["delivery"].clone()).unwrap();
             assert_has_all(&json!(delivery), &stored["delivery"], name);
         }
+    }
+
+    #[test]
+    fn the_pages_that_a_released_replica_stored_are_read_whole() {
+        let (directory, stored) = unpack_released("replica");
+        let file = StateFile::read(directory.path());
+        assert_has_all(&json!(file.sender_state::<PagingMemory>()), &stored["sender"], "replica");
     }
 
     #[test]
