@@ -44,6 +44,8 @@ impl ServerUser {
     pub(super) fn command_as_user(self, program: &Path, directory: &Path) -> Command {
         let mut command = Command::new(program);
         command.current_dir(directory).stdin(Stdio::null()).process_group(0);
+        // Debian's Postgres would report its own state to systemd, as if it were this service.
+        command.env_remove("NOTIFY_SOCKET");
         match self {
             Self::Same { .. } => {}
             Self::Other { uid, gid } => {
