@@ -88,6 +88,17 @@ impl TeamDirectory {
         quorate_client::user_directory("XDG_DATA_HOME", ".local/share").unwrap_or(system)
     }
 
+    /// Fails if this process runs as root, and the directory is that of the package's service. The service
+    /// could not use the files that root would leave.
+    pub fn refuse_root_beside_service(&self) -> Result<(), TeamError> {
+        let belongs_to_service = self.0 == Path::new(SYSTEM_DIRECTORY)
+            && self.profile().metadata().is_ok_and(|profile| profile.uid() != 0);
+        if belongs_to_service && rustix::process::geteuid().is_root() {
+            return Err(TeamError::BelongsToService(self.0.clone()));
+        }
+        Ok(())
+    }
+
     #[must_use]
     pub fn path(&self) -> &Path {
         &self.0

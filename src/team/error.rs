@@ -25,6 +25,13 @@ pub enum TeamError {
     #[error("`quorate up` or `quorate backup` is already running in {0}")]
     InUse(PathBuf),
     #[error(
+        "{0} belongs to another user, who could not use files that root writes; run `systemctl start quorate-up`, or \
+         `sudo -u quorate quorate up`"
+    )]
+    BelongsToService(PathBuf),
+    #[error("no watcher has used {0}; pass the --state-dir of the watcher to take over, or omit the flag")]
+    NoWatcherState(PathBuf),
+    #[error(
         "a watcher is using {0}; stop it first, because `quorate up` takes its place and continues its pages"
     )]
     WatcherRuns(PathBuf),

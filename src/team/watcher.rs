@@ -213,6 +213,9 @@ fn move_variables_to_files(
 /// running.
 fn copy_state(directory: &TeamDirectory, state_dir: &Path) -> Result<(), TeamError> {
     let lock = state_dir.join(LOCK_FILE);
+    if !lock.try_exists().map_err(at(&lock))? {
+        return Err(TeamError::NoWatcherState(state_dir.to_owned()));
+    }
     let _lock = File::options()
         .append(true)
         .open(&lock)

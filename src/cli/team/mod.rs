@@ -77,6 +77,8 @@ impl From<TeamError> for Failure {
             }
             TeamError::Exists(_)
             | TeamError::InUse(_)
+            | TeamError::BelongsToService(_)
+            | TeamError::NoWatcherState(_)
             | TeamError::WatcherRuns(_)
             | TeamError::NoRemedies
             | TeamError::StepFormula(_)

@@ -34,8 +34,8 @@ Examples:
 
 It restarts the watcher, the replica, the agent or Postgres if one exits. The console's address, with its secret, is in the directory's console.url.
 
-Exit codes: 0 shut down on request, 1 the replica keeps failing and there is no watcher, 2 there is no directory, 4 it is already running, 78 a \
-file is invalid.";
+Exit codes: 0 shut down on request, 1 the replica keeps failing and there is no watcher, 2 there is no directory, 4 it is already running or root may not use the \
+directory, 78 a file is invalid.";
 
 /// The delay between attempts to reach a replica that is still starting.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
@@ -62,6 +62,7 @@ pub(crate) struct UpArgs {
 /// requested or the supervisor gives up.
 pub(crate) async fn run(arguments: UpArgs, output: CliOutput) -> Result<ExitCode, Failure> {
     let directory = TeamDirectory::find(arguments.directory.dir.as_deref())?;
+    directory.refuse_root_beside_service()?;
     let telemetry =
         telemetry::init(&telemetry::TelemetryConfig::default()).map_err(Failure::operation_error)?;
     // The watcher reads this file too, so nothing could page if it is invalid. Its on-call settings
