@@ -189,7 +189,9 @@ impl Diagnosis for ClientError {
                 "correct the variable, run `quorate init --engine`, or unset it to reach `quorate dev`"
             }
             Self::KeyRequired => "pass --operator-key, or see `quorate profile --help`",
-            Self::NoSigningKey => "pass the flag, or save the key with `quorate profile new`",
+            Self::NoSigningKey => {
+                "pass the flag, or save the key with `quorate profile new`; if the unit quorate-up runs here, use `sudo -u quorate`"
+            }
             Self::NotAnOperator(_) => {
                 "use an operator's key (a proposer's key can only run `quorate propose`), and check that the root is \
                  this cluster's; `quorate init` writes its operators' keys to DIR/operators"

@@ -80,16 +80,16 @@ pub(super) async fn run(
 /// after [`START_ATTEMPTS`], or has judged none after [`MAX_ATTEMPTS`].
 async fn await_watcher(team: &TeamDirectory, engine: &str) -> Result<(), Failure> {
     let access = AccessFlags { root: Some(team.profile()), ..AccessFlags::default() };
-    let mut hint = "check that `quorate up` runs this release, and that `quorate doctor` accepts watch.toml";
+    let mut hint = "check that `quorate up` runs this release, and that `quorate doctor` accepts watch.toml; then run this again";
     for attempt in 0..MAX_ATTEMPTS {
         match WatcherClient::ask_team::<WatchStatus>(&access, quorate_api::routes::INCIDENTS).await {
             Some(Ok(status)) => match status.engines.iter().find(|watched| watched.name == engine) {
                 Some(watched) if has_judged(watched) => return Ok(()),
                 Some(_) => {
-                    hint = "the login must be able to read runs, which `quorate status` shows; if no pipeline has a schedule, keep your policies";
+                    hint = "let the login read runs, and run this again once `quorate status` shows judged pipelines; if none has a schedule, keep your policies, delete watch.toml unless it has queries, and restart `quorate up`";
                 }
                 None => {
-                    hint = "give watch.toml an [[engine]] whose name is its type, and restart `quorate up`";
+                    hint = "give watch.toml an [[engine]] whose name is its type, restart `quorate up`, and run this again";
                     break;
                 }
             },
@@ -100,9 +100,7 @@ async fn await_watcher(team: &TeamDirectory, engine: &str) -> Result<(), Failure
         tokio::time::sleep(Duration::from_secs(1)).await;
     }
     let error = anyhow!("nothing was signed, because the watcher has judged no pipeline of {engine}");
-    Err(Failure::operation_error(error).with_hint(format!(
-        "{hint}; then run this again, or delete watch.toml and restart `quorate up` to remove the watcher"
-    )))
+    Err(Failure::operation_error(error).with_hint(hint))
 }
 
 /// Returns whether any of the engine's pipelines has a verdict, which shows that the watcher can read their runs.
