@@ -105,6 +105,8 @@ class PipelineScripts(Scripts):
         time.sleep(self.period - 20)
         self.run.restart_quorate(lambda: self.run.wait_for_third_attempt(name, start))
         self.expect_pause(trial, name, start)
+        # Another situation of this phase restarts the engine, which can postpone the page.
+        time.sleep(PAGE_LIMIT)
         self.retire(trial, name)
 
     def two_break(self, trial: Trial) -> None:
