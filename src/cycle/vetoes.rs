@@ -63,7 +63,11 @@ impl fmt::Display for Veto {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::StaleSample { changed_at } => {
-                write!(f, "the gauge has no sample since the target changed at {}", Utc(*changed_at))
+                write!(
+                    f,
+                    "the gauge has no sample since the target changed or got a receipt at {}",
+                    Utc(*changed_at)
+                )
             }
             Self::ResumedByPerson { at } => {
                 write!(f, "a person resumed the target at {}, and the symptom is not new", Utc(*at))
