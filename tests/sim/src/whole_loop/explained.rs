@@ -56,7 +56,8 @@ impl RecentCauses {
                 continue;
             };
             let link = explanation.steps.last().map(|step| step.link);
-            if !link.is_some_and(|link| self.is_true(link, situation, status, patience)) {
+            let follows_receipt = explanation.reason == "veto_stale_sample" && has_recent_receipt(situation);
+            if !follows_receipt && !link.is_some_and(|link| self.is_true(link, situation, status, patience)) {
                 return Err(format!(
                     "r{} gives a false reason for the lasting symptom: {explanation:?}",
                     status.replica
@@ -111,4 +112,11 @@ impl RecentCauses {
             Link::Witness | Link::Mode | Link::Calendar | Link::Approval => false,
         }
     }
+}
+
+/// Returns whether a receipt is so recent that the loop may not have a later sample yet.
+fn has_recent_receipt(situation: PolicyContext<'_>) -> bool {
+    let PolicyContext { scenario, watch, index, targets, now, .. } = situation;
+    let delay = scenario.engines[watch.engine].longest_gap() + PIPELINE_LATENCY;
+    targets[index].last_receipt.is_some_and(|sent| now - sent <= delay)
 }

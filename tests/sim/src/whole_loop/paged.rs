@@ -8,7 +8,7 @@ use super::{
     exporter::LATENCY_BUCKETS_MS,
     fault::LoopFaultKind,
     ledger::Ledger,
-    policy::{POLICY_COOLDOWN, PolicyKind, PolicyWithTarget},
+    policy::{FAILURE_THRESHOLD, POLICY_COOLDOWN, PolicyKind, PolicyWithTarget},
     responsive::{PIPELINE_LATENCY, PolicyContext},
     scenario::LoopScenario,
     senders::Transport,
@@ -141,6 +141,14 @@ pub(super) fn is_for_imprecise_reading(
         let is_too_short = watch.kind == PolicyKind::FewJobs
             && now >= watch.wanted.start + LOOKBACK + watch.setup.span
             && may_have_few_jobs(certain, 0);
+        // For the same reason, failures close to the threshold may be on either side of it.
+        let is_borderline = watch.kind == PolicyKind::Failures && {
+            let end = now.saturating_sub(PIPELINE_LATENCY) / WINDOW * WINDOW;
+            let truth = EngineTruth::new(scenario, ledger, watch.engine, None);
+            let failures = |span| truth.exported_events(end, span, |measured| measured.failed[watch.dag]);
+            failures(watch.setup.span).may_reach(FAILURE_THRESHOLD)
+                && failures(certain).may_be_at_most(FAILURE_THRESHOLD - 1)
+        };
         // The last values of an ended worker are possible for a lookback. Without new jobs, that range lasts for another.
         let recently = now.saturating_sub(2 * LOOKBACK + PIPELINE_LATENCY)..now;
         let keeps_range = scenario.incidents.iter().any(is_slow)
@@ -158,6 +166,7 @@ pub(super) fn is_for_imprecise_reading(
         watch.kind == PolicyKind::Latency && (is_in_bucket || keeps_range)
             || matches!(watch.kind, PolicyKind::Latency | PolicyKind::FewCompletions) && has_earlier_rules
             || is_too_short
+            || is_borderline
             || counts && is_new
             || is_deploying
     };

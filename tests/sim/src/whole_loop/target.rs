@@ -28,6 +28,8 @@ pub(super) struct SimulatedTarget {
     pub(super) decided: u32,
     /// The last time at which a plan was decided for the target.
     pub(super) last_decided: Option<Seconds>,
+    /// The last time at which a receipt for the target was logged.
+    pub(super) last_receipt: Option<Seconds>,
     /// The number of the agent's changes that were undone manually.
     pub(super) undone: usize,
     /// The time of the last manual change.
@@ -59,6 +61,7 @@ impl SimulatedTarget {
             moved: None,
             decided: 0,
             last_decided: None,
+            last_receipt: None,
             undone: 0,
             changed_by_hand: None,
             unobserved_since: is_wrong.then_some(0),

@@ -29,7 +29,7 @@ use quorate_documents::{
     plan::{Plan, PlanReason},
     rules::Rules,
 };
-use quorate_explain::problems::{Problem, ProblemKind, Subject};
+use quorate_explain::problems::{Problem, ProblemKey, ProblemKind, Subject};
 use quorate_knowledge::{
     fold::TargetControls,
     log::change::{FoldChange, TargetUpdate},
@@ -53,6 +53,8 @@ struct LoopWorld<'a, 't> {
     deadlines: Vec<(PlanDeadline, bool)>,
     /// For each engine, the last time at which no policy read its telemetry under rules 4.
     watched_since: Vec<Seconds>,
+    /// The open pages that began while a broken DAG waited for its turn. The pause that follows does not end them.
+    pages_for_waiting_dags: Vec<ProblemKey>,
     /// The last time at which an operator's request may have taken effect.
     last_operator_request: Seconds,
     /// The newest control cycle that was checked, and the number of blocks that were checked.
@@ -86,6 +88,7 @@ pub(super) fn run(scenario: &LoopScenario, trace: Option<&mut dyn FnMut(&str)>) 
         operator: SimulatedOperator::default(),
         deadlines: vec![Default::default(); scenario.watches.len()],
         watched_since: vec![0; scenario.engines.len()],
+        pages_for_waiting_dags: Vec::new(),
         last_operator_request: 0,
         checked: (CycleNumber::ZERO, 0),
         counts: BTreeMap::new(),
@@ -380,12 +383,18 @@ impl LoopWorld<'_, '_> {
         let pages = paged::merged_pages(self.scenario, statuses);
         pages.iter().for_each(|page| self.count_coverage(CoverageEvent::Paged(page.kind)));
         if paged::is_healthy(self.scenario, self.now) {
-            let mut others =
-                pages.iter().filter(|page| !paged::is_for_returned_target(self.scenario, page, self.now));
+            let for_waiting_dags = pages.iter().filter(|page| {
+                self.pages_for_waiting_dags.contains(&page.key())
+                    || paged::is_for_waiting_dag(self.scenario, page, self.now)
+            });
+            self.pages_for_waiting_dags = for_waiting_dags.map(Problem::key).collect();
+            let mut others = pages.iter().filter(|page| {
+                !paged::is_for_returned_target(self.scenario, page, self.now)
+                    && !self.pages_for_waiting_dags.contains(&page.key())
+            });
             if let Some(page) = others.find(|page| {
                 (self.now.saturating_sub(paged::RECOVERY)..=self.now).rev().all(|time| {
                     !paged::is_for_imprecise_reading(self.scenario, &self.network.ledger, page, time)
-                        && !paged::is_for_waiting_dag(self.scenario, page, time)
                 })
             }) {
                 return Err(format!("paged in a healthy world: {}", page.headline(None)));
@@ -503,6 +512,9 @@ impl LoopWorld<'_, '_> {
             self.trace_line(|| format!("window up to {end} s, {reports} reports: {}", readings()));
         } else if let FoldChange::ReceiptLogged { receipt, .. } = change {
             self.trace_line(|| format!("receipt for {}: {:?}", receipt.target, receipt.outcome));
+            if let Some(target) = self.targets.iter_mut().find(|target| target.id == receipt.target) {
+                target.last_receipt = Some(self.now);
+            }
         } else if let FoldChange::Target { target, fact } = change {
             self.trace_line(|| format!("{target}: {fact:?}"));
             if matches!(**fact, TargetUpdate::PlanWithdrawn(_)) {
