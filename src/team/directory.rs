@@ -91,8 +91,10 @@ impl TeamDirectory {
     /// Fails if this process runs as root, and the directory is that of the package's service. The service
     /// could not use the files that root would leave.
     pub fn refuse_root_beside_service(&self) -> Result<(), TeamError> {
-        let belongs_to_service = self.0 == Path::new(SYSTEM_DIRECTORY)
-            && self.profile().metadata().is_ok_and(|profile| profile.uid() != 0);
+        let is_system_directory = fs::canonicalize(SYSTEM_DIRECTORY)
+            .is_ok_and(|system| fs::canonicalize(&self.0).is_ok_and(|own| own == system));
+        let belongs_to_service =
+            is_system_directory && self.profile().metadata().is_ok_and(|profile| profile.uid() != 0);
         if belongs_to_service && rustix::process::geteuid().is_root() {
             return Err(TeamError::BelongsToService(self.0.clone()));
         }

@@ -25,8 +25,8 @@ pub enum TeamError {
     #[error("`quorate up` or `quorate backup` is already running in {0}")]
     InUse(PathBuf),
     #[error(
-        "{0} belongs to another user, who could not use files that root writes; run `systemctl start quorate-up`, or \
-         `sudo -u quorate quorate up`"
+        "{0} belongs to another user, who could not use files that root writes; run this with `sudo -u quorate`, or \
+         use `systemctl start quorate-up` to start the service"
     )]
     BelongsToService(PathBuf),
     #[error("no watcher has used {0}; pass the --state-dir of the watcher to take over, or omit the flag")]

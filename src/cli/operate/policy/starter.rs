@@ -56,6 +56,7 @@ pub(super) async fn run(
         return Ok(ExitCode::Done);
     }
 
+    team.refuse_root_beside_service()?;
     // Try the change first. If it cannot be made, a new watcher would page in addition to the old policies.
     let (_, wanted) = prepare_change(parse()?, &arguments, output).await?;
     let engine = add_watcher(&team)?;
