@@ -206,7 +206,9 @@ mod tests {
 
     #[test]
     fn the_state_that_a_release_stored_is_read_whole() {
-        for name in ["airflow", "remedies", "prefect", "temporal", "kubernetes", "argo", "silenced"] {
+        for name in
+            ["airflow", "remedies", "dagster", "prefect", "temporal", "kubernetes", "argo", "silenced"]
+        {
             let (directory, stored) = unpack_released(name);
             let (_, state) = WatchState::read(directory.path(), &[]);
             assert_has_all(&json!(state), &stored["sender"], name);
