@@ -69,8 +69,17 @@ impl<'a> ChainWalk<'a> {
         // time after a start or a change of the selector.
         let lacks_first_value = matches!(lost.loss, Loss::Unknown { .. }) && affected.awaits_a_first_value();
         judgement.may_be_warming_up = self.tracks_senders() && (is_lower_bound || lacks_first_value);
+        judgement.may_be_between_exports = self.may_be_between_exports(lost.loss);
         self.link_causes_of_loss(&lost, &mut judgement);
         Some(judgement)
+    }
+
+    /// Returns whether the next regular export may end the loss. Rules that do not track senders can take the gap
+    /// between two workers' exports for the interval, and then drop a value before each next export.
+    fn may_be_between_exports(&self, loss: Loss) -> bool {
+        let Loss::Stopped(since) = loss else { return false };
+        let longest_hold = self.cycle.state().genesis().parameters.longest_hold;
+        !self.tracks_senders() && self.window_end().since(since) <= longest_hold
     }
 
     /// Returns the `for` time of an expression whose input is imprecise or uncounted. The expression could not have
