@@ -14,7 +14,10 @@ use super::{
     senders::{Transport, WorkerProcess},
     time::{Seconds, wall_time},
 };
-use quorate_documents::observation::{AttributeValue, Attributes, SeriesKey, buckets::Buckets};
+use quorate_documents::{
+    observation::{AttributeValue, Attributes, SeriesKey, buckets::Buckets},
+    rules::Rules,
+};
 use quorate_monitor::{
     Amount, Batch, MetricKind, MetricSample, PointContext, PointRole, RefusalReason, SAMPLES_PER_STREAM,
     SampleValue, SenderId, Temporality, UnixNanos,
@@ -134,6 +137,12 @@ impl WorkerExporter {
         let metrics: BTreeSet<EngineMetric> =
             watches.flat_map(|watch| watch.kind.metrics()).copied().collect();
         let source = source(engine);
+        // Earlier rules have no senders. Without a label, they would merge the totals of an old process and its
+        // successor, which real scrapes keep apart. One label for each process would exceed the run's small quotas.
+        let overlaps =
+            settings.deploy.as_ref().is_some_and(|deploy| deploy.downtime < 0) && !process.predates_run();
+        let needs_instance_label =
+            overlaps && settings.transport.is_scraped() && scenario.first_rules != Rules::Four;
         let instrument = |metric: EngineMetric| {
             let mut key = series(&source, metric.name(), ("group", process.group.to_string()));
             let mut old = if process.predates_run() { OLD_TOTAL } else { 0 };
@@ -148,6 +157,9 @@ impl WorkerExporter {
                 (false, EngineMetric::Latency) => MetricKind::Histogram,
                 (false, _) => MetricKind::RisingSum,
             };
+            if needs_instance_label && !metric.is_level() {
+                key.attributes.insert("instance".to_owned(), AttributeValue::Text("new".to_owned()));
+            }
             let identity = borsh::to_vec(&key).expect("writing to memory does not fail");
             let exports_zero = !matches!(metric, EngineMetric::Failed(_) | EngineMetric::Latency);
             Instrument { metric, key, identity, kind, exports_zero, totals: (old, 0, [old, 0, 0, 0, 0]) }

@@ -11,7 +11,6 @@ use super::{
     policy::{FAILURE_THRESHOLD, POLICY_COOLDOWN, PolicyKind, PolicyWithTarget},
     responsive::{PIPELINE_LATENCY, PolicyContext},
     scenario::LoopScenario,
-    senders::Transport,
     status::{LoopStatus, OVERDUE_THRESHOLD, PAGE_AFTER},
     time::{LOOKBACK, Seconds, WINDOW},
     truth::EngineTruth,
@@ -121,12 +120,14 @@ pub(super) fn is_for_imprecise_reading(
                 .may_be_at_most(watch.low_threshold)
         };
         let counts = watch.kind.sizes_a_pool()
-            || matches!(watch.kind, PolicyKind::Stall | PolicyKind::Latency | PolicyKind::FewCompletions)
+            || matches!(
+                watch.kind,
+                PolicyKind::Stall | PolicyKind::Latency | PolicyKind::FewCompletions | PolicyKind::Inactive
+            )
             || watch.kind == PolicyKind::FewJobs && may_have_few_jobs(watch.setup.span, gap);
         // Each new sender makes a sum of up-down counters a range, and a newly scraped one has no rate or quantile yet. A
         // long deploy does so throughout.
         let settings = &scenario.engines[watch.engine];
-        let is_scraped = matches!(settings.transport, Transport::Scraped | Transport::ScrapedByPair);
         let deploy = now.saturating_sub(LOOKBACK + watch.hold.next_multiple_of(gap) + PIPELINE_LATENCY)..now;
         let has_new_sender = ledger.processes[watch.engine]
             .iter()
@@ -134,7 +135,9 @@ pub(super) fn is_for_imprecise_reading(
         let is_deploying = if watch.kind.metrics()[0].is_level() {
             settings.has_up_down_counters && ledger.has_changed_senders(watch.engine, deploy)
         } else {
-            is_scraped && has_new_sender && (watch.kind.sizes_a_pool() || watch.kind == PolicyKind::Latency)
+            let needs_two_samples =
+                watch.kind.sizes_a_pool() || matches!(watch.kind, PolicyKind::Latency | PolicyKind::Inactive);
+            settings.transport.is_scraped() && has_new_sender && needs_two_samples
         };
         // The oldest export in `over` is only possible.
         let certain = watch.setup.span.saturating_sub(scenario.engines[watch.engine].longest_gap());

@@ -31,7 +31,7 @@ impl Transport {
 pub(super) struct Deploy {
     during: Range<Seconds>,
     /// The time from a process's end to its successor's start. It is negative in a rolling deploy.
-    downtime: i64,
+    pub(super) downtime: i64,
     /// Whether a process that pushes its metrics exports once more when it ends.
     flushes: bool,
 }
