@@ -16,7 +16,7 @@ pub(crate) fn obstacle(veto: &Veto) -> Box<Obstacle> {
             Link::Reading,
             Waiting,
             "veto_stale_sample",
-            "it waits for a sample from after the last change",
+            "it waits for a sample from after the last change or receipt",
         ),
         Veto::ResumedByPerson { .. } => new(
             Link::Target,
