@@ -21,6 +21,8 @@ use quorate_runtime::{clock::wall_clock, durable::replace_private_file};
 pub const DIRECTORY_VARIABLE: &str = quorate_client::access::DIRECTORY_VARIABLE;
 /// The directory of root and of the Debian package's user, who owns its parent.
 const SYSTEM_DIRECTORY: &str = "/var/lib/quorate/team";
+/// The Debian package's unit that uses this directory.
+const SYSTEM_UNIT: &str = "/usr/lib/systemd/system/quorate-up.service";
 
 pub(crate) const REPLICA_CONFIG: &str = "replica.toml";
 pub(crate) const REPLICA_DATA: &str = "replica";
@@ -93,8 +95,9 @@ impl TeamDirectory {
     pub fn refuse_root_beside_service(&self) -> Result<(), TeamError> {
         let is_system_directory = fs::canonicalize(SYSTEM_DIRECTORY)
             .is_ok_and(|system| fs::canonicalize(&self.0).is_ok_and(|own| own == system));
-        let belongs_to_service =
-            is_system_directory && self.profile().metadata().is_ok_and(|profile| profile.uid() != 0);
+        let belongs_to_service = is_system_directory
+            && Path::new(SYSTEM_UNIT).exists()
+            && self.profile().metadata().is_ok_and(|profile| profile.uid() != 0);
         if belongs_to_service && rustix::process::geteuid().is_root() {
             return Err(TeamError::BelongsToService(self.0.clone()));
         }
