@@ -58,16 +58,17 @@ pub(super) async fn run(
 
     team.refuse_root_beside_service()?;
     // Try the change first. If it cannot be made, a new watcher would page in addition to the old policies.
-    let (_, wanted) = prepare_change(parse()?, &arguments, output).await?;
+    prepare_change(parse()?, &arguments, output).await?;
     let engine = add_watcher(&team)?;
-    if !wanted.diff.is_empty() {
+    let replaces_old_policies = text != before;
+    if replaces_old_policies {
         output.human_line("waiting for the watcher to read the engine")?;
         await_watcher(&team, engine).await?;
     }
     // The wait can take minutes, so the change is prepared again with a new session.
     let (session, wanted) = prepare_change(parse()?, &arguments, output).await?;
     let code = apply(wanted, &arguments, &session, output).await?;
-    if text != before {
+    if replaces_old_policies {
         let copy = arguments.file.with_added_extension("before");
         replace_private_file(&copy, before.as_bytes()).map_err(Failure::operation_error)?;
         rewrite_file(&arguments.file, &text)?;
@@ -87,7 +88,7 @@ async fn await_watcher(team: &TeamDirectory, engine: &str) -> Result<(), Failure
             Some(Ok(status)) => match status.engines.iter().find(|watched| watched.name == engine) {
                 Some(watched) if has_judged(watched) => return Ok(()),
                 Some(_) => {
-                    hint = "let the login read runs, and run this again once `quorate status` shows judged pipelines; if none has a schedule, keep your policies, delete watch.toml unless it has queries, and restart `quorate up`";
+                    hint = "let the login read runs, and run this again once `quorate status` shows judged pipelines; docs/remedies.md says what to do if none has a schedule";
                 }
                 None => {
                     hint = "give watch.toml an [[engine]] whose name is its type, restart `quorate up`, and run this again";
