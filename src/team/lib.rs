@@ -31,4 +31,4 @@ pub use restore::{RestoreOutcome, RestoreSettings, remember_root, restore};
 pub use starter::{Starter, prometheus_names};
 pub use supervise::Supervisor;
 pub use switch::switch_to_remedies;
-pub use watcher::{WatcherSetup, add_watcher};
+pub use watcher::{WatcherSetup, add_watcher, has_watcher_state};

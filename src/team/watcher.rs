@@ -209,6 +209,12 @@ fn move_variables_to_files(
     Ok(file_keys)
 }
 
+/// Returns whether a watcher has run with `state_dir` as its state directory.
+#[must_use]
+pub fn has_watcher_state(state_dir: &Path) -> bool {
+    state_dir.join(LOCK_FILE).exists()
+}
+
 /// Copies an existing watcher's state, so that its open pages continue. Fails if that watcher is still
 /// running.
 fn copy_state(directory: &TeamDirectory, state_dir: &Path) -> Result<(), TeamError> {

@@ -231,6 +231,17 @@ fn doctor_fails_for_a_watcher_that_cannot_start_and_warns_of_an_unset_variable()
 }
 
 #[test]
+fn init_warns_if_the_watcher_of_its_file_has_never_run() {
+    let team = TestTeam::new();
+    fs::create_dir(team.home.path().join("state")).expect("its parent is writable");
+    let text = "state_dir = 'state'\n[[engine]]\ntype = 'temporal'\nurl = 'http://127.0.0.1:1'\n";
+    fs::write(team.home.path().join("watch.toml"), text).expect("it is writable");
+    let port = format!("--base-port={}", team.base_port);
+    let printed = team.succeed(&["init", "--engine=temporal", "--config=watch.toml", &port]);
+    assert!(printed.contains("found no state of a watcher"), "{printed}");
+}
+
+#[test]
 fn a_temporal_team_without_kubernetes_gets_only_a_watcher() {
     let home = temp_directory();
     let team = home.path().join("team");

@@ -19,7 +19,9 @@ use crate::{
 use quorate_documents::{genesis::Genesis, pattern::Pattern};
 use quorate_engines::{SecretSource, reader::EngineRoute};
 use quorate_runtime::http::client::{HttpClient, is_confidential, split_login};
-use quorate_team::{EngineAccess, Starter, TeamDirectory, TeamSettings, WatcherSetup, create, list_objects};
+use quorate_team::{
+    EngineAccess, Starter, TeamDirectory, TeamSettings, WatcherSetup, create, has_watcher_state, list_objects,
+};
 use quorate_watch::{EngineSettings, WatchFile};
 
 const NO_SETTINGS: &str = "The watcher reads the engine's own records, so the engine needs no change.";
@@ -95,7 +97,7 @@ impl TeamFlags {
         };
         let existing_state_dir = watch_file
             .and_then(|file| file.state_dir.clone().or_else(default_state_dir))
-            .filter(|path| path.exists());
+            .filter(|path| has_watcher_state(path));
         Some(WatcherSetup {
             engine,
             file: self.config.clone(),
