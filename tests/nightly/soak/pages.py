@@ -14,11 +14,12 @@ from record import PAGE_AFTER_SECONDS, STEADY_REPLICA, WINDOW_SECONDS, Cause, Re
 from rig import REPLICAS, fetch
 
 PLANTED = ("symptom disk-full", "unanswered at-limit", "policy_blind goes-silent")
-# The least and the most time until each kind of page. A silent source's last value holds for nine windows.
+LONGEST_HOLD_SECONDS = 9 * WINDOW_SECONDS
+# The least and the most time until each kind of page. A silent source's last value holds for `longest_hold`.
 DELAY_SECONDS = {
     "symptom": (0, 0),
     "unanswered": (PAGE_AFTER_SECONDS, PAGE_AFTER_SECONDS),
-    "policy_blind": (PAGE_AFTER_SECONDS, PAGE_AFTER_SECONDS + 9 * WINDOW_SECONDS),
+    "policy_blind": (PAGE_AFTER_SECONDS, PAGE_AFTER_SECONDS + LONGEST_HOLD_SECONDS),
     "replica_down": (PAGE_AFTER_SECONDS, PAGE_AFTER_SECONDS),
 }
 # How late a page may start or end. It covers the closing of a window during a restart.
@@ -103,8 +104,12 @@ def has_cause(truth: Truth, page: str, replica: str, at: float) -> bool:
     outages = [outage for outage in truth["outages"] if outage["process"] == replica]
     for cause in truth["causes"]:
         if cause["page"] == page and at >= min(due_times(cause)) - MARGIN_SECONDS:
-            # A replica that was down sees the recovery only when it is back.
-            returns = [it["until"] for it in outages if it["since"] < cause["recovered"] + MARGIN_SECONDS]
+            # A replica that was down keeps its pages until every sender has had the time to export again.
+            returns = [
+                outage["until"] + LONGEST_HOLD_SECONDS
+                for outage in outages
+                if outage["since"] < cause["recovered"] + MARGIN_SECONDS
+            ]
             if at <= max([cause["recovered"], *returns]) + MARGIN_SECONDS:
                 return True
     return False
