@@ -224,6 +224,9 @@ impl Review<'_> {
         else {
             return self.data_is_back(policy, before).into();
         };
+        if judgement.may_be_between_exports {
+            return NO_NEWS.into();
+        }
         // The fault is listed only after a gap that is longer than normal for this series.
         let usual_gap = if judgement.has_rare_samples {
             self.page_after
@@ -239,9 +242,8 @@ impl Review<'_> {
         let still_needs_data = || policy.would_respond() || policy.is_in_charge();
         let input = if judgement.verdict == (Verdict::Blind { would_act: true }) {
             // A new process starts no page, because it may only lack the samples of its first minutes.
-            let may_page = self.is_warm() && !judgement.may_be_between_exports;
             // `judgement.hold` is an expression's `for` time, before which the policy could not have fired.
-            let page_after = may_page.then_some(self.page_after.max(judgement.hold));
+            let page_after = self.is_warm().then_some(self.page_after.max(judgement.hold));
             Input::Bad { age: Millis::ZERO, page_after }
         } else if before.is_paging() && still_needs_data() {
             // The data is still missing, so the open page continues.

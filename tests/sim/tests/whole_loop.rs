@@ -9,7 +9,7 @@ fn the_loop_keeps_its_invariants_with_every_policy_and_fault() {
     // None of the first seeds judges a plan as harmful, which 185 does. The others have rare starts, deploys, lulls and outages.
     for seed in (0..150)
         .chain([185, 341, 394, 1032, 1785, 1933, 2081, 2190, 2353, 2412, 2419, 2892, 2994, 3602, 4013, 4483])
-        .chain([5137, 5226, 5289, 7015, 7659, 7939, 1213, 1884, 3913, 4487, 5142, 5566, 6640, 7057])
+        .chain([5137, 5226, 5289, 7015, 7659, 7939, 1213, 1884, 3913, 4487, 5142, 5566, 5995, 6640, 7057])
     {
         let outcome = run(seed);
         assert_eq!(outcome.violation, None, "replay: quorate-sim whole-loop --seed {seed} --trace");
