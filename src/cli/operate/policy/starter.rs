@@ -58,12 +58,13 @@ pub(super) async fn run(
 
     team.refuse_root_beside_service()?;
     // Try the change first. If it cannot be made, a new watcher would page in addition to the old policies.
-    prepare_change(parse()?, &arguments, output).await?;
+    let (_, wanted) = prepare_change(parse()?, &arguments, output).await?;
     let engine = add_watcher(&team)?;
     let replaces_old_policies = text != before;
-    if replaces_old_policies {
+    if !wanted.diff.is_empty() {
         output.human_line("waiting for the watcher to read the engine")?;
-        await_watcher(&team, engine).await?;
+        // Remedies that the file already has may use any name for the engine.
+        await_watcher(&team, replaces_old_policies.then_some(engine)).await?;
     }
     // The wait can take minutes, so the change is prepared again with a new session.
     let (session, wanted) = prepare_change(parse()?, &arguments, output).await?;
@@ -78,29 +79,32 @@ pub(super) async fn run(
     Ok(code)
 }
 
-/// Polls the team's watcher once a second until it has judged a pipeline of `engine`. Fails if it does not respond
+/// Polls the team's watcher once a second until it has judged a pipeline of `engine`, or else of its first one. Fails if it does not respond
 /// after [`START_ATTEMPTS`], or has judged none after [`MAX_ATTEMPTS`].
-async fn await_watcher(team: &TeamDirectory, engine: &str) -> Result<(), Failure> {
+async fn await_watcher(team: &TeamDirectory, engine: Option<&str>) -> Result<(), Failure> {
     let access = AccessFlags { root: Some(team.profile()), ..AccessFlags::default() };
     let mut hint = "check that `quorate up` runs this release, and that `quorate doctor` accepts watch.toml; then run this again";
     for attempt in 0..MAX_ATTEMPTS {
         match WatcherClient::ask_team::<WatchStatus>(&access, quorate_api::routes::INCIDENTS).await {
-            Some(Ok(status)) => match status.engines.iter().find(|watched| watched.name == engine) {
-                Some(watched) if has_judged(watched) => return Ok(()),
-                Some(_) => {
-                    hint = "let the login read runs, and run this again once `quorate status` shows judged pipelines; docs/remedies.md says what to do if none has a schedule";
+            Some(Ok(status)) => {
+                match status.engines.iter().find(|watched| engine.is_none_or(|name| watched.name == name)) {
+                    Some(watched) if has_judged(watched) => return Ok(()),
+                    Some(_) => {
+                        hint = "let the login read runs, and run this again once `quorate status` shows judged pipelines; docs/remedies.md says what to do if none has a schedule";
+                    }
+                    None => {
+                        hint = "give watch.toml an [[engine]] whose name is its type, restart `quorate up`, and run this again";
+                        break;
+                    }
                 }
-                None => {
-                    hint = "give watch.toml an [[engine]] whose name is its type, restart `quorate up`, and run this again";
-                    break;
-                }
-            },
+            }
             // The watcher does not respond, although it has had enough time to start.
             Some(Err(_)) | None if attempt >= START_ATTEMPTS => break,
             Some(Err(_)) | None => {}
         }
         tokio::time::sleep(Duration::from_secs(1)).await;
     }
+    let engine = engine.unwrap_or("its engine");
     let error = anyhow!("nothing was signed, because the watcher has judged no pipeline of {engine}");
     Err(Failure::operation_error(error).with_hint(hint))
 }
