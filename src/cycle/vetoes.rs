@@ -32,7 +32,7 @@ const REPEAT_CYCLES: u64 = 60;
 /// The reason why a replica does not sign a plan.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Veto {
-    /// The gauge behind a threshold has no sample from after the target's last change.
+    /// The gauge behind a threshold has no sample from after the target's last change or receipt.
     StaleSample { changed_at: UnixMillis },
     /// A person resumed the target while the gauge already showed the symptom.
     ResumedByPerson { at: UnixMillis },

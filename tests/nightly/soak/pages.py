@@ -102,11 +102,13 @@ def check_needless_pages(record: Record) -> Verdict:
 
 def has_cause(truth: Truth, page: str, replica: str, at: float) -> bool:
     outages = [outage for outage in truth["outages"] if outage["process"] == replica]
+    # A replica that was down keeps a policy's page until every sender has had the time to export again.
+    warm_up = LONGEST_HOLD_SECONDS if page in PLANTED else 0
     for cause in truth["causes"]:
         if cause["page"] == page and at >= min(due_times(cause)) - MARGIN_SECONDS:
-            # A replica that was down keeps its pages until every sender has had the time to export again.
+            # A replica that was down sees the recovery only when it is back.
             returns = [
-                outage["until"] + LONGEST_HOLD_SECONDS
+                outage["until"] + warm_up
                 for outage in outages
                 if outage["since"] < cause["recovered"] + MARGIN_SECONDS
             ]
