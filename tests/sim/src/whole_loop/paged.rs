@@ -125,20 +125,6 @@ pub(super) fn is_for_imprecise_reading(
                 PolicyKind::Stall | PolicyKind::Latency | PolicyKind::FewCompletions | PolicyKind::Inactive
             )
             || watch.kind == PolicyKind::FewJobs && may_have_few_jobs(watch.setup.span, gap);
-        // Each new sender makes a sum of up-down counters a range, and a newly scraped one has no rate or quantile yet. A
-        // long deploy does so throughout.
-        let settings = &scenario.engines[watch.engine];
-        let deploy = now.saturating_sub(LOOKBACK + watch.hold.next_multiple_of(gap) + PIPELINE_LATENCY)..now;
-        let has_new_sender = ledger.processes[watch.engine]
-            .iter()
-            .any(|process| !process.predates_run() && deploy.contains(&process.life.start));
-        let is_deploying = if watch.kind.metrics()[0].is_level() {
-            settings.has_up_down_counters && ledger.has_changed_senders(watch.engine, deploy)
-        } else {
-            let needs_two_samples =
-                watch.kind.sizes_a_pool() || matches!(watch.kind, PolicyKind::Latency | PolicyKind::Inactive);
-            settings.transport.is_scraped() && has_new_sender && needs_two_samples
-        };
         // The oldest export in `over` is only possible.
         let certain = watch.setup.span.saturating_sub(scenario.engines[watch.engine].longest_gap());
         let is_too_short = watch.kind == PolicyKind::FewJobs
@@ -171,10 +157,28 @@ pub(super) fn is_for_imprecise_reading(
             || is_too_short
             || is_borderline
             || counts && is_new
-            || is_deploying
+            || is_deploying(scenario, ledger, watch, now)
     };
     page.kind == ProblemKind::PolicyBlind
         && scenario.watches.iter().any(|watch| watch.is_subject(&page.subject) && is_undecidable(watch))
+}
+
+/// Returns whether a deploy keeps a policy from deciding. Each new sender makes a sum of up-down counters a range, and a
+/// newly scraped one has no rate or quantile yet. A long deploy does so throughout.
+fn is_deploying(scenario: &LoopScenario, ledger: &Ledger, watch: &PolicyWithTarget, now: Seconds) -> bool {
+    let settings = &scenario.engines[watch.engine];
+    let gap = settings.longest_gap();
+    let deploy = now.saturating_sub(LOOKBACK + watch.hold.next_multiple_of(gap) + PIPELINE_LATENCY)..now;
+    let has_new_sender = ledger.processes[watch.engine]
+        .iter()
+        .any(|process| !process.predates_run() && deploy.contains(&process.life.start));
+    if watch.kind.metrics()[0].is_level() {
+        settings.has_up_down_counters && ledger.has_changed_senders(watch.engine, deploy)
+    } else {
+        let needs_two_samples =
+            watch.kind.sizes_a_pool() || matches!(watch.kind, PolicyKind::Latency | PolicyKind::Inactive);
+        settings.transport.is_scraped() && has_new_sender && needs_two_samples
+    }
 }
 
 /// Returns the scenario without the faults that make it unhealthy, unless its policies were set up for one of them.
