@@ -242,6 +242,42 @@ fn init_warns_if_the_watcher_of_its_file_has_never_run() {
 }
 
 #[test]
+fn the_starter_signs_only_its_own_rewrite_and_only_once_the_watcher_can_page() {
+    let _permit = acquire_cluster_permit();
+    let team = TestTeam::new();
+    team.init();
+    let write = |name: &str, text: &str| fs::write(team.directory.join(name), text).expect("it is writable");
+    let watcher = fs::read_to_string(team.directory.join("watch.toml")).expect("it exists");
+    write("watch.toml", &format!("tokens = 'tokens.json'\n{watcher}"));
+    team.succeed(&[
+        "token",
+        "create",
+        "--tokens=team/tokens.json",
+        "--name=a",
+        "--scope=read",
+        "--out=token",
+    ]);
+    let _up = team.up();
+    team.retry(&["stop", "--all"]);
+    write("agent.toml", "[[engine]]\nairflow = { url = 'http://127.0.0.1:1' }\n");
+    let in_force = team.succeed(&["policy", "list"]);
+
+    write(
+        "policy.toml",
+        "[[policy]]\nname = 'lag'\nseries = { name = 'lag' }\nstatistic = 'last'\nwhen = { above = 2, until = 1 }\n",
+    );
+    assert!(team.succeed(&["policy", "starter", "--apply"]).contains("nothing was signed"));
+
+    write("policy.toml", "[[policy]]\nname = 'scheduler-silent'\n");
+    let output = team.run(&["policy", "starter", "--apply"]);
+    assert!(String::from_utf8_lossy(&output.stderr).contains("--token-file"), "{output:?}");
+    // Only a watcher that accepted the token can have listed its engines.
+    let output = team.run(&["policy", "starter", "--apply", "--token-file=token"]);
+    assert!(String::from_utf8_lossy(&output.stderr).contains("has no engine named airflow"), "{output:?}");
+    assert_eq!(team.succeed(&["policy", "list"]), in_force);
+}
+
+#[test]
 fn a_temporal_team_without_kubernetes_gets_only_a_watcher() {
     let home = temp_directory();
     let team = home.path().join("team");

@@ -209,7 +209,7 @@ class Remedies(unittest.TestCase):
         self.up(home)
         cluster.run("policy", "starter", "--apply")
         self.assertIn("pool-size.up", cluster.run("policy", "list"))
-        self.assertIn("newest starter", cluster.run("policy", "starter"))
+        self.assertIn("no policy of the old starter", cluster.run("policy", "starter"))
         self.assertIn("Airflow DAG broken", cluster.attempt("status").stdout)
 
 

@@ -1,6 +1,6 @@
 //! `quorate policy starter`: moves a team from the starter that reads pushed metrics to the watcher and its remedies.
 //!
-//! Invariant: the policies that page are removed only after the watcher has judged a pipeline of the engine.
+//! Invariant: it signs only a file that it has rewritten, and only after the watcher has judged a pipeline of the engine.
 
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ use quorate_runtime::{config_file::ConfigText, durable::replace_private_file, te
 use quorate_team::{TeamDirectory, add_watcher, switch_to_remedies};
 use quorate_watch::{EngineStatus, WatchStatus};
 
-/// How often to ask the watcher whether it has read the engine. That takes 80 s for 1,000 DAGs.
+/// How often to ask the watcher whether it has read the engine. That takes about 90 s for 1,000 DAGs.
 const MAX_ATTEMPTS: u32 = 300;
 /// The attempts within which a running `quorate up` has started the watcher.
 const START_ATTEMPTS: u32 = 15;
@@ -42,71 +42,80 @@ pub(super) async fn run(
                 .with_hint("first remove your own policies' references to the old starter, and list pools that have their own [[target]] in `except` of pool-size")
         })
     };
+    // Try the change first. If it cannot be made, a new watcher would page in addition to the old policies.
+    let (_, wanted) = prepare_change(parse()?, &arguments, output).await?;
+    let has_old_policies = text != before;
     if !should_apply {
-        // A preview signs nothing, so it does not keep the session.
-        let (_, wanted) = prepare_change(parse()?, &arguments, output).await?;
         output.record(&wanted.diff)?;
-        if wanted.diff.is_empty() {
-            output.human_line("this team has the newest starter")?;
-        } else {
+        if has_old_policies {
             output.human_line(&wanted.diff)?;
             output.human_line("Nothing was changed. The watcher would page in place of the removed policies, and the new ones start in shadow mode.")?;
+        } else {
+            output.human_line(format_args!("{file} has no policy of the old starter"))?;
+        }
+        if has_old_policies || team.watch_config().is_none() {
             output.human_line("  next: `quorate policy starter --apply`")?;
         }
         return Ok(ExitCode::Done);
     }
 
     team.refuse_root_beside_service()?;
-    // Try the change first. If it cannot be made, a new watcher would page in addition to the old policies.
-    let (_, wanted) = prepare_change(parse()?, &arguments, output).await?;
     let engine = add_watcher(&team)?;
-    let replaces_old_policies = text != before;
-    if !wanted.diff.is_empty() {
-        output.human_line("waiting for the watcher to read the engine")?;
-        // Remedies that the file already has may use any name for the engine.
-        await_watcher(&team, replaces_old_policies.then_some(engine)).await?;
+    if !has_old_policies {
+        output.record(&wanted.diff)?;
+        output.human_line(format_args!(
+            "the team has a watcher; nothing was signed, because {file} has no policy of the old starter"
+        ))?;
+        output.human_line("  next: once `quorate status` shows judged pipelines, `quorate policy apply` signs any edits that are not in force")?;
+        return Ok(ExitCode::Done);
     }
+    output.human_line("waiting for the watcher to read the engine")?;
+    let access = AccessFlags { root: Some(team.profile()), ..arguments.operator.cluster().access.clone() };
+    await_watcher(&access, engine).await?;
     // The wait can take minutes, so the change is prepared again with a new session.
     let (session, wanted) = prepare_change(parse()?, &arguments, output).await?;
     let code = apply(wanted, &arguments, &session, output).await?;
-    if replaces_old_policies {
-        let copy = arguments.file.with_added_extension("before");
-        replace_private_file(&copy, before.as_bytes()).map_err(Failure::operation_error)?;
-        rewrite_file(&arguments.file, &text)?;
-        output.human_line(format_args!("{} has the earlier policies", copy.display()))?;
-    }
+    let copy = arguments.file.with_added_extension("before");
+    replace_private_file(&copy, before.as_bytes()).map_err(Failure::operation_error)?;
+    rewrite_file(&arguments.file, &text)?;
+    output.human_line(format_args!("{} has the earlier policies", copy.display()))?;
     output.human_line("  next: `quorate policy list`, and `quorate backup FILE` to keep the change")?;
     Ok(code)
 }
 
-/// Polls the team's watcher once a second until it has judged a pipeline of `engine`, or else of its first one. Fails if it does not respond
-/// after [`START_ATTEMPTS`], or has judged none after [`MAX_ATTEMPTS`].
-async fn await_watcher(team: &TeamDirectory, engine: Option<&str>) -> Result<(), Failure> {
-    let access = AccessFlags { root: Some(team.profile()), ..AccessFlags::default() };
-    let mut hint = "check that `quorate up` runs this release, and that `quorate doctor` accepts watch.toml; then run this again";
+/// Polls the team's watcher once a second until it has judged a pipeline of `engine`. Fails if it does not
+/// respond after [`START_ATTEMPTS`], or has judged none after [`MAX_ATTEMPTS`].
+async fn await_watcher(access: &AccessFlags, engine: &str) -> Result<(), Failure> {
+    let refusal = |reason: &str, hint: &'static str| {
+        Err(Failure::operation_error(anyhow!("nothing was signed, because the watcher {reason}"))
+            .with_hint(hint))
+    };
     for attempt in 0..MAX_ATTEMPTS {
-        match WatcherClient::ask_team::<WatchStatus>(&access, quorate_api::routes::INCIDENTS).await {
-            Some(Ok(status)) => {
-                match status.engines.iter().find(|watched| engine.is_none_or(|name| watched.name == name)) {
-                    Some(watched) if has_judged(watched) => return Ok(()),
-                    Some(_) => {
-                        hint = "let the login read runs, and run this again once `quorate status` shows judged pipelines; docs/remedies.md says what to do if none has a schedule";
-                    }
-                    None => {
-                        hint = "give watch.toml an [[engine]] whose name is its type, restart `quorate up`, and run this again";
-                        break;
-                    }
+        match WatcherClient::ask_team::<WatchStatus>(access, quorate_api::routes::INCIDENTS).await {
+            Some(Ok(status)) => match status.engines.iter().find(|watched| watched.name == engine) {
+                Some(watched) if has_judged(watched) => return Ok(()),
+                Some(_) => {}
+                None => {
+                    return refusal(
+                        &format!("has no engine named {engine}"),
+                        "give watch.toml an [[engine]] whose name is its type, restart `quorate up`, and run this again",
+                    );
                 }
+            },
+            Some(Err(failure)) if failure.code() == ExitCode::Refused => return Err(failure),
+            Some(Err(failure)) if attempt >= START_ATTEMPTS => {
+                return Err(failure.with_hint(
+                    "nothing was signed; check that `quorate up` runs this release, and that `quorate doctor` accepts watch.toml, then run this again",
+                ));
             }
-            // The watcher does not respond, although it has had enough time to start.
-            Some(Err(_)) | None if attempt >= START_ATTEMPTS => break,
             Some(Err(_)) | None => {}
         }
         tokio::time::sleep(Duration::from_secs(1)).await;
     }
-    let engine = engine.unwrap_or("its engine");
-    let error = anyhow!("nothing was signed, because the watcher has judged no pipeline of {engine}");
-    Err(Failure::operation_error(error).with_hint(hint))
+    refusal(
+        &format!("has judged no pipeline of {engine} yet"),
+        "run this again once `quorate status` shows judged pipelines, which takes longer in a large fleet; the login must be able to read runs, and docs/remedies.md says what to do if no pipeline has a schedule",
+    )
 }
 
 /// Returns whether any of the engine's pipelines has a verdict, which shows that the watcher can read their runs.
