@@ -69,26 +69,8 @@ impl<'a> ChainWalk<'a> {
         // time after a start or a change of the selector.
         let lacks_first_value = matches!(lost.loss, Loss::Unknown { .. }) && affected.awaits_a_first_value();
         judgement.may_be_warming_up = self.tracks_senders() && (is_lower_bound || lacks_first_value);
-        judgement.may_be_between_exports = affected.may_be_between_exports(&lost);
         self.link_causes_of_loss(&lost, &mut judgement);
         Some(judgement)
-    }
-
-    /// Returns whether the next regular export may end the loss. Rules 1 and 2 can take the gap between two workers'
-    /// exports for the interval, and then drop a value before each next export.
-    fn may_be_between_exports(&self, lost: &LostInput<'_>) -> bool {
-        let state = self.cycle.state();
-        if state.genesis().rules.reports_await_series() || !matches!(lost.loss, Loss::Stopped(_)) {
-            return false;
-        }
-        // The loss's own time moves with every uncertain window, so it would keep a dead series recent.
-        let mut inputs = self.inputs().zip(self.evaluation.indicator_indexes(self.index));
-        inputs
-            .find(|((indicator, _), _)| *indicator == lost.indicator)
-            .and_then(|(_, index)| state.last_sampled(index))
-            .is_some_and(|sampled| {
-                self.window_end().since(sampled) <= state.genesis().parameters.longest_hold
-            })
     }
 
     /// Returns the `for` time of an expression whose input is imprecise or uncounted. The expression could not have

@@ -56,8 +56,6 @@ pub(crate) struct Judgement {
     pub(crate) has_rare_samples: bool,
     /// Whether the reading is incomplete in the way that it is for one lookback after a start or a new selector.
     pub(crate) may_be_warming_up: bool,
-    /// Whether the series has been silent for no longer than an export interval may be.
-    pub(crate) may_be_between_exports: bool,
     /// The time before which even a true condition would have done nothing.
     pub(crate) hold: Millis,
     pub(crate) obstacle: Option<Box<Obstacle>>,
@@ -74,7 +72,6 @@ impl Judgement {
             since: None,
             has_rare_samples: false,
             may_be_warming_up: false,
-            may_be_between_exports: false,
             hold: Millis::ZERO,
             obstacle,
             causes: Vec::new(),

@@ -224,9 +224,6 @@ impl Review<'_> {
         else {
             return self.data_is_back(policy, before).into();
         };
-        if judgement.may_be_between_exports {
-            return NO_NEWS.into();
-        }
         // The fault is listed only after a gap that is longer than normal for this series.
         let usual_gap = if judgement.has_rare_samples {
             self.page_after

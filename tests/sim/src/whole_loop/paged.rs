@@ -15,6 +15,7 @@ use super::{
     time::{LOOKBACK, Seconds, WINDOW},
     truth::EngineTruth,
 };
+use quorate_documents::rules::Rules;
 use quorate_explain::problems::{Problem, ProblemKind, ServiceLevel, Severity, merge};
 
 /// What operators, people and other clients do in a healthy world.
@@ -152,8 +153,13 @@ pub(super) fn is_for_imprecise_reading(
                 .all(|export| export.truth.completed == 0);
         // Earlier rules cannot tell a sender without new values from a missing one.
         let has_earlier_rules = ledger.upgraded.is_some_and(|upgraded| upgraded + WINDOW > now);
+        let is_between_exports = has_earlier_rules
+            && scenario.first_rules == Rules::Two
+            && page.cause == "its series has stopped"
+            && loses_values_between_exports(ledger, watch.engine, now);
         watch.kind == PolicyKind::Latency && (is_in_bucket || keeps_range)
             || matches!(watch.kind, PolicyKind::Latency | PolicyKind::FewCompletions) && has_earlier_rules
+            || is_between_exports
             || is_too_short
             || is_borderline
             || counts && is_new
@@ -161,6 +167,16 @@ pub(super) fn is_for_imprecise_reading(
     };
     page.kind == ProblemKind::PolicyBlind
         && scenario.watches.iter().any(|watch| watch.is_subject(&page.subject) && is_undecidable(watch))
+}
+
+/// Returns whether the gaps between an engine's exports are too uneven for rules 2, which hold a value for 1.5 times
+/// the lower median of eight gaps (FOLD-R2, FOLD-R3).
+fn loses_values_between_exports(ledger: &Ledger, engine: usize, now: Seconds) -> bool {
+    let exports = ledger.exports_between(engine, 0, now);
+    let gaps = exports.array_windows().map(|[earlier, later]| later.at / WINDOW - earlier.at / WINDOW);
+    let mut gaps = Vec::from_iter(gaps.rev().filter(|gap| *gap > 0).take(8));
+    gaps.sort_unstable();
+    gaps.last().is_some_and(|longest| 2 * (longest - 1) > 3 * gaps[(gaps.len() - 1) / 2])
 }
 
 /// Returns whether a deploy keeps a policy from deciding. Each new sender makes a sum of up-down counters a range, and a
