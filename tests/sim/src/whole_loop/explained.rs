@@ -114,9 +114,10 @@ impl RecentCauses {
     }
 }
 
-/// Returns whether a receipt is so recent that the loop may not have a later sample yet.
+/// Returns whether a receipt is so recent that a policy on gauges may not have a later sample yet.
 fn has_recent_receipt(situation: PolicyContext<'_>) -> bool {
     let PolicyContext { scenario, watch, index, targets, now, .. } = situation;
     let delay = scenario.engines[watch.engine].longest_gap() + PIPELINE_LATENCY;
-    targets[index].last_receipt.is_some_and(|sent| now - sent <= delay)
+    watch.kind.metrics().iter().all(|metric| metric.is_level())
+        && targets[index].last_receipt.is_some_and(|sent| now - sent <= delay)
 }

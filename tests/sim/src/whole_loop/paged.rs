@@ -12,10 +12,11 @@ use super::{
     responsive::{PIPELINE_LATENCY, PolicyContext},
     scenario::LoopScenario,
     status::{LoopStatus, OVERDUE_THRESHOLD, PAGE_AFTER},
+    target::SimulatedTarget,
     time::{LOOKBACK, Seconds, WINDOW},
     truth::EngineTruth,
 };
-use quorate_documents::rules::Rules;
+use quorate_documents::{plan::DesiredState, rules::Rules};
 use quorate_explain::problems::{Problem, ProblemKind, ServiceLevel, Severity, merge};
 
 /// What operators, people and other clients do in a healthy world.
@@ -77,6 +78,27 @@ pub(super) fn is_for_waiting_dag(scenario: &LoopScenario, page: &Problem, now: S
         && scenario.watches.iter().any(|watch| watch.is_subject(&page.subject) && waits(watch))
 }
 
+/// Returns whether a DAG of the page is paused or broken, or was so too recently for the page to have ended.
+pub(super) fn awaits_recovery(
+    scenario: &LoopScenario,
+    targets: &[SimulatedTarget],
+    page: &Problem,
+    now: Seconds,
+) -> bool {
+    let mut subjects =
+        scenario.watches.iter().zip(targets).filter(|(watch, _)| watch.is_subject(&page.subject));
+    subjects.any(|(watch, target)| {
+        let breakages = scenario.incidents.iter().filter(|incident| {
+            (incident.engine, incident.kind) == (watch.engine, IncidentKind::Broken(watch.dag))
+                && incident.during.start <= now
+        });
+        let mut changes =
+            breakages.map(|incident| incident.during.end).chain(target.moved).chain(target.answered);
+        target.state == DesiredState::Paused {}
+            || changes.any(|time| now <= time + watch.setup.span + RECOVERY + PIPELINE_LATENCY)
+    })
+}
+
 /// Returns whether a page is for the pause of a target that was removed, and has returned without its history.
 pub(super) fn is_for_returned_target(scenario: &LoopScenario, page: &Problem, now: Seconds) -> bool {
     let has_returned =
@@ -132,7 +154,8 @@ pub(super) fn is_for_imprecise_reading(
             && now >= watch.wanted.start + LOOKBACK + watch.setup.span
             && may_have_few_jobs(certain, 0);
         // For the same reason, failures close to the threshold may be on either side of it.
-        let is_borderline = watch.kind == PolicyKind::Failures && {
+        let is_imprecise = page.cause == "its metric value is too imprecise";
+        let is_borderline = watch.kind == PolicyKind::Failures && is_imprecise && {
             let end = now.saturating_sub(PIPELINE_LATENCY) / WINDOW * WINDOW;
             let truth = EngineTruth::new(scenario, ledger, watch.engine, None);
             let failures = |span| truth.exported_events(end, span, |measured| measured.failed[watch.dag]);

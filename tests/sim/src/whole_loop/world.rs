@@ -385,6 +385,7 @@ impl LoopWorld<'_, '_> {
         if paged::is_healthy(self.scenario, self.now) {
             let for_waiting_dags = pages.iter().filter(|page| {
                 self.pages_for_waiting_dags.contains(&page.key())
+                    && paged::awaits_recovery(self.scenario, &self.targets, page, self.now)
                     || paged::is_for_waiting_dag(self.scenario, page, self.now)
             });
             self.pages_for_waiting_dags = for_waiting_dags.map(Problem::key).collect();
