@@ -10,6 +10,7 @@ import sys
 import threading
 import time
 import unittest
+from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
@@ -92,6 +93,7 @@ class Remedies(unittest.TestCase):
 
     def up(self, home):
         self.cluster.environment["QUORATE_DIR"] = str(home)
+        (home / "console.url").unlink(missing_ok=True)
         self.cluster.start("up", "up")
         self.cluster.wait_until((home / "console.url").exists, "the console to start")
 
@@ -207,10 +209,27 @@ class Remedies(unittest.TestCase):
         (home / "watch.toml").unlink()
         cluster.stop("up")
         self.up(home)
+        self.check_edit_while_the_starter_waits(home)
         cluster.run("policy", "starter", "--apply")
         self.assertIn("pool-size.up", cluster.run("policy", "list"))
         self.assertIn("no policy of the old starter", cluster.run("policy", "starter"))
         self.assertIn("Airflow DAG broken", cluster.attempt("status").stdout)
+
+    def check_edit_while_the_starter_waits(self, home):
+        cluster, file = self.cluster, home / "policy.toml"
+        edited = file.read_text() + "# A later edit.\n"
+        with ThreadPoolExecutor() as pool:
+            # A suspended `up` starts no watcher, so the command has to wait.
+            cluster.processes["up"].send_signal(signal.SIGSTOP)
+            try:
+                starter = pool.submit(cluster.attempt, "policy", "starter", "--apply")
+                cluster.wait_until(lambda: (home / "watch.toml").exists() or starter.done(), "watch.toml")
+                file.write_text(edited)
+            finally:
+                cluster.processes["up"].send_signal(signal.SIGCONT)
+        self.assertIn("has changed", starter.result().stderr)
+        self.assertEqual(file.read_text(), edited)
+        self.assertIn("scheduler-silent", cluster.run("policy", "list"))
 
 
 def lie_about_healthy(closed):

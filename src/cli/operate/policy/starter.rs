@@ -34,7 +34,8 @@ pub(super) async fn run(
     let team = TeamDirectory::owning(&arguments.file).ok_or_else(|| {
         Failure::usage_error(anyhow!("{file} is not the policy file of a team's directory"))
     })?;
-    let before = text_file::read(&arguments.file).context(file.clone()).map_err(Failure::config_error)?;
+    let read = || text_file::read(&arguments.file).context(file.clone()).map_err(Failure::config_error);
+    let before = read()?;
     let text = switch_to_remedies(&team, ConfigText { file: &file, text: &before })?;
     let parse = || {
         PolicyFile::parse("the new policies", &text).map_err(|error| {
@@ -72,11 +73,16 @@ pub(super) async fn run(
     output.human_line("waiting for the watcher to read the engine")?;
     let access = AccessFlags { root: Some(team.profile()), ..arguments.operator.cluster().access.clone() };
     await_watcher(&access, engine).await?;
-    // The wait can take minutes, so the change is prepared again with a new session.
+    // The wait can take minutes, so the file may have been edited, and the session may have expired.
+    if read()? != before {
+        return Err(Failure::operation_error(anyhow!("nothing was signed, because {file} has changed"))
+            .with_hint("run this again"));
+    }
     let (session, wanted) = prepare_change(parse()?, &arguments, output).await?;
     let code = apply(wanted, &arguments, &session, output).await?;
     let copy = arguments.file.with_added_extension("before");
-    replace_private_file(&copy, before.as_bytes()).map_err(Failure::operation_error)?;
+    // The file is read again to keep an edit that was made while `apply` asked for confirmation.
+    replace_private_file(&copy, read()?.as_bytes()).map_err(Failure::operation_error)?;
     rewrite_file(&arguments.file, &text)?;
     output.human_line(format_args!("{} has the earlier policies", copy.display()))?;
     output.human_line("  next: `quorate policy list`, and `quorate backup FILE` to keep the change")?;
