@@ -20,8 +20,8 @@ use quorate_types::ReplicaIndex;
 pub const STOP_THE_AGENTS: &str = "a stop needs a quorum of replicas. Until it is back, stop the agents instead: run \
     `systemctl stop 'quorate-agent@*'` on their machines, or scale their Deployment to 0. Then see `quorate status`, and \
     repeat this stop before you start them again. If `quorate up` runs the agent, stop that or its unit quorate-up, \
-    which also stops its pages. To start it without the agent, first rename agent.toml. Once this stop has \
-    succeeded, rename that back and restart `quorate up`";
+    which also stops its pages. To start it without the agent, first rename agent.toml. Once `quorate stop` \
+    has succeeded, rename that back and restart `quorate up`";
 
 /// What the user must do about an error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
