@@ -242,7 +242,7 @@ fn init_warns_if_the_watcher_of_its_file_has_never_run() {
 }
 
 #[test]
-fn the_starter_signs_only_its_own_rewrite_and_only_once_the_watcher_can_page() {
+fn the_starter_signs_only_once_the_watcher_can_page() {
     let _permit = acquire_cluster_permit();
     let team = TestTeam::new();
     team.init();
@@ -257,23 +257,36 @@ fn the_starter_signs_only_its_own_rewrite_and_only_once_the_watcher_can_page() {
         "--scope=read",
         "--out=token",
     ]);
-    let _up = team.up();
-    team.retry(&["stop", "--all"]);
-    write("agent.toml", "[[engine]]\nairflow = { url = 'http://127.0.0.1:1' }\n");
+    let start = || {
+        let up = team.up();
+        team.retry(&["stop", "--all"]);
+        // This names the engine for the starter, and is too incomplete to start an agent.
+        write("agent.toml", "[[engine]]\nairflow = { url = 'http://127.0.0.1:1' }\n");
+        up
+    };
+    let up = start();
     let in_force = team.succeed(&["policy", "list"]);
 
-    write(
-        "policy.toml",
-        "[[policy]]\nname = 'lag'\nseries = { name = 'lag' }\nstatistic = 'last'\nwhen = { above = 2, until = 1 }\n",
-    );
-    assert!(team.succeed(&["policy", "starter", "--apply"]).contains("nothing was signed"));
+    let starter = ["policy", "starter", "--apply", "--token-file=token"];
+    let await_refusal = |words: &[&str], phrase: &str| {
+        let has_phrase = |output: &Output| String::from_utf8_lossy(&output.stderr).contains(phrase);
+        let output = poll_until_some(|| Some(team.run(words)).filter(has_phrase));
+        assert!(output.is_some_and(|output| !output.status.success()), "{:?}", team.run(words));
+    };
 
     write("policy.toml", "[[policy]]\nname = 'scheduler-silent'\n");
-    let output = team.run(&["policy", "starter", "--apply"]);
-    assert!(String::from_utf8_lossy(&output.stderr).contains("--token-file"), "{output:?}");
+    await_refusal(&starter[..3], "--token-file");
     // Only a watcher that accepted the token can have listed its engines.
-    let output = team.run(&["policy", "starter", "--apply", "--token-file=token"]);
-    assert!(String::from_utf8_lossy(&output.stderr).contains("has no engine named airflow"), "{output:?}");
+    await_refusal(&starter, "has no engine named airflow");
+
+    fs::remove_file(team.directory.join("watch.toml")).expect("it exists");
+    assert_eq!(team.run(&starter[..3]).status.code(), Some(3));
+    drop(up);
+    let watcher = fs::read_to_string(team.directory.join("watch.toml")).expect("the starter wrote it");
+    write("watch.toml", &format!("http = '{}'\n{watcher}", team.watcher_address()));
+    fs::remove_file(team.directory.join("agent.toml")).expect("it exists");
+    let _up = start();
+    await_refusal(&starter[..3], "has not read airflow yet");
     assert_eq!(team.succeed(&["policy", "list"]), in_force);
 }
 

@@ -45,7 +45,7 @@ Examples:
 A policy file can change policies, targets and their limits, patterns, source owners, calendars, proposers, and timing parameters. Changing window, series_limit or \
 checkpoint_interval needs a new epoch: see `quorate cluster propose`.
 
-Exit codes: 0 done, 1 the replicas do not respond or do not agree, 4 refused, 78 the file is invalid.";
+Exit codes: 0 done, 1 the replicas do not respond or do not agree, 3 `starter --apply` must be run again, 4 refused, 78 the file is invalid.";
 
 /// Show, enable or change the policies
 #[derive(Debug, clap::Args)]
@@ -64,7 +64,7 @@ enum PolicyCommand {
     List(ReplicaQueryArgs),
     /// Show how a team's policies differ from the starter that acts on the watcher's gauges, or move to that starter
     Starter {
-        /// Start the watcher, and sign the change
+        /// Add the watcher if there is none, and otherwise sign the change
         #[arg(long)]
         apply: bool,
         #[command(flatten)]

@@ -10,7 +10,6 @@ import sys
 import threading
 import time
 import unittest
-from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
@@ -28,6 +27,13 @@ from playwright.sync_api import expect
 BASE_PORT = 27400
 REPLICA = f"http://127.0.0.1:{BASE_PORT + 2}"
 TERMS_OF_CONSENSUS = r"(?i)\b(epoch|head|height|quorum)\b"
+OWN_POLICY = """
+[[policy]]
+name = "lag"
+series = { name = "lag" }
+statistic = "last"
+when = { above = 2, until = 1 }
+"""
 QUERIES_ONLY = f"""
 prometheus = {{ url = "http://127.0.0.1:{BASE_PORT + 4}" }}
 query = [{{ name = "targets", expr = "count(up)", missing = "unknown" }}]
@@ -204,32 +210,25 @@ class Remedies(unittest.TestCase):
         self.assertFalse((home / "watch.toml").exists())
         # A watcher that only reads Prometheus cannot page in place of the old policies.
         (home / "watch.toml").write_text(QUERIES_ONLY)
-        self.assertIn("give watch.toml an [[engine]]", cluster.attempt("policy", "starter", "--apply").stderr)
+        cluster.wait_until(
+            lambda: "give watch.toml an [[engine]]" in cluster.attempt("policy", "starter", "--apply").stderr,
+            "the refusal",
+        )
         self.assertIn("scheduler-silent", cluster.run("policy", "list"))
         (home / "watch.toml").unlink()
         cluster.stop("up")
         self.up(home)
-        self.check_edit_while_the_starter_waits(home)
-        cluster.run("policy", "starter", "--apply")
-        self.assertIn("pool-size.up", cluster.run("policy", "list"))
-        self.assertIn("no policy of the old starter", cluster.run("policy", "starter"))
-        self.assertIn("Airflow DAG broken", cluster.attempt("status").stdout)
-
-    def check_edit_while_the_starter_waits(self, home):
-        cluster, file = self.cluster, home / "policy.toml"
-        edited = file.read_text() + "# A later edit.\n"
-        with ThreadPoolExecutor() as pool:
-            # A suspended `up` starts no watcher, so the command has to wait.
-            cluster.processes["up"].send_signal(signal.SIGSTOP)
-            try:
-                starter = pool.submit(cluster.attempt, "policy", "starter", "--apply")
-                cluster.wait_until(lambda: (home / "watch.toml").exists() or starter.done(), "watch.toml")
-                file.write_text(edited)
-            finally:
-                cluster.processes["up"].send_signal(signal.SIGCONT)
-        self.assertIn("has changed", starter.result().stderr)
-        self.assertEqual(file.read_text(), edited)
+        self.assertEqual(cluster.attempt("policy", "starter", "--apply").returncode, 3)
         self.assertIn("scheduler-silent", cluster.run("policy", "list"))
+        self.wait_for_output("Airflow DAG broken", "status")
+        cluster.run("policy", "starter", "--apply")
+        in_force = cluster.run("policy", "list")
+        self.assertIn("pool-size.up", in_force)
+        self.assertIn("no policy of the old starter", cluster.run("policy", "starter"))
+        with (home / "policy.toml").open("a") as file:
+            file.write(OWN_POLICY)
+        self.assertIn("nothing was signed", cluster.run("policy", "starter", "--apply"))
+        self.assertEqual(cluster.run("policy", "list"), in_force)
 
 
 def lie_about_healthy(closed):
