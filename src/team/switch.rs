@@ -209,8 +209,10 @@ mod tests {
             let (before, after) = old.split_once("name = \"pool-size\"\n").expect("it has that policy");
             let (targets, after) = after.split_once('\n').expect("its next line names the targets");
             let (pools, _) = targets.split_once("*\"").expect("it has a pattern");
+            // The starter of 0.3.0 has no such limit for a pool of one slot.
             let text =
-                format!("{before}name = \"pool-size\"\n{pools}*\", except = ['*/db'] }}\n{after}{own}");
+                format!("{before}name = \"pool-size\"\n{pools}*\", except = ['*/db'] }}\n{after}{own}")
+                    .replace("initial * initial", "9999");
             let remedies = starter.remedies_for(starter.into()).expect("it has remedies");
             let switched = switch(&text, old, &remedies).expect("it can be moved");
             let file = PolicyFile::parse("policy.toml", &switched).expect(&switched);

@@ -57,6 +57,20 @@ fn the_starters_get_no_advice_raise_tickets_only_for_failures_and_round_trip() {
     }
 }
 
+/// A slow Prefect starts two runs in one slot, so a count of runs cannot show that a pool is a lock.
+#[test]
+fn the_limits_of_a_starter_keep_a_pool_of_one_slot_from_growing() {
+    for (text, pools) in [
+        (include_str!("../../../../examples/starters/airflow.toml"), "airflow/pool/*"),
+        (include_str!("../../../../examples/starters/dagster.toml"), "dagster/pool/*"),
+        (include_str!("../../../../examples/starters/prefect.toml"), "prefect/work-pool/*"),
+    ] {
+        let genesis = complete(text, Rules::NEWEST);
+        let limits = genesis.pattern(pools).and_then(|pattern| pattern.pool.as_ref()).expect(pools);
+        assert_eq!([1, 2, 5].map(|initial| limits.max.evaluate(initial)), [1, 4, 10].map(Some), "{pools}");
+    }
+}
+
 fn experimental_notes(text: &str) -> Vec<String> {
     let mut notes = parse(text).advisory_notes();
     notes.retain(|note| note.contains("is experimental"));
