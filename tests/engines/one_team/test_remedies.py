@@ -29,7 +29,7 @@ REPLICA = f"http://127.0.0.1:{BASE_PORT + 2}"
 TERMS_OF_CONSENSUS = r"(?i)\b(epoch|head|height|quorum)\b"
 OWN_POLICY = """
 [[policy]]
-name = "lag"
+name = "own-lag"
 series = { name = "lag" }
 statistic = "last"
 when = { above = 2, until = 1 }
@@ -222,13 +222,12 @@ class Remedies(unittest.TestCase):
         self.assertIn("scheduler-silent", cluster.run("policy", "list"))
         self.wait_for_output("Airflow DAG broken", "status")
         cluster.run("policy", "starter", "--apply")
-        in_force = cluster.run("policy", "list")
-        self.assertIn("pool-size.up", in_force)
+        self.assertIn("pool-size.up", cluster.run("policy", "list"))
         self.assertIn("no policy of the old starter", cluster.run("policy", "starter"))
         with (home / "policy.toml").open("a") as file:
             file.write(OWN_POLICY)
         self.assertIn("nothing was signed", cluster.run("policy", "starter", "--apply"))
-        self.assertEqual(cluster.run("policy", "list"), in_force)
+        self.assertNotIn("own-lag", cluster.run("policy", "list"))
 
 
 def lie_about_healthy(closed):

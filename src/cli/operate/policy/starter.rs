@@ -76,7 +76,7 @@ pub(super) async fn run(
         .map_err(Failure::operation_error)
         .and_then(|()| rewrite_file(&arguments.file, &text))
         .map_err(|failure| {
-            failure.with_hint("the change is signed; save `quorate policy show` as the file, or the next `policy apply` undoes it")
+            failure.with_hint("the change is signed; fix the cause and run this again, or the next `policy apply` undoes it")
         })?;
     output.human_line(format_args!("{} has the earlier policies", copy.display()))?;
     output.human_line("  next: `quorate policy list`, and `quorate backup FILE` to keep the change")?;
