@@ -31,9 +31,11 @@ pub fn switch_to_remedies(directory: &TeamDirectory, source: ConfigText<'_>) -> 
 /// replaced, and its patterns of pools get tighter limits. A file without those policies is returned
 /// unchanged.
 fn switch(text: &str, old_starter: &str, remedies: &str) -> Result<String, TeamError> {
-    // The old starter's introduction describes what it did.
+    // The old starter's introduction describes what it did. In a file of 0.3.0, it has no notice above it.
     let introduction = old_starter.split_inclusive("\n\n").next().unwrap_or_default();
-    let team_blocks = split(&text.replacen(introduction, "", 1));
+    let (notice, description) =
+        introduction.split_at(introduction.find("# The starter policy").unwrap_or_default());
+    let team_blocks = split(&text.replacen(notice, "", 1).replacen(description, "", 1));
     let old_blocks = split(old_starter);
     // A remedy can have the name of an old policy, but it reads the watcher's metrics.
     let is_old_policy = |block: &Block| {
@@ -209,7 +211,8 @@ mod tests {
             let (before, after) = old.split_once("name = \"pool-size\"\n").expect("it has that policy");
             let (targets, after) = after.split_once('\n').expect("its next line names the targets");
             let (pools, _) = targets.split_once("*\"").expect("it has a pattern");
-            // The starter of 0.3.0 has no such limit for a pool of one slot.
+            // The starter of 0.3.0 has no notice at its top, and no such limit for a pool of one slot.
+            let before = &before[before.find("# The starter policy").expect("it has an introduction")..];
             let text =
                 format!("{before}name = \"pool-size\"\n{pools}*\", except = ['*/db'] }}\n{after}{own}")
                     .replace("initial * initial", "9999");
@@ -222,6 +225,7 @@ mod tests {
             let expected = if starter == Starter::Airflow { "keeps-failing " } else { "" };
             assert_eq!(names.join(" "), format!("lag {expected}pool-size.up pool-size.down"));
             assert!(switched.contains(own) && switched.contains("initial * initial"), "{switched}");
+            assert!(!switched.contains("# The starter policy"), "{switched}");
             assert_eq!(switched.matches("\"*/db\"").count(), 2, "{switched}");
             assert_eq!(switch(&switched, old, &remedies).ok(), Some(switched));
             assert!(switch(&text.replace("max_step = \"", "max_step = \"2 * "), old, &remedies).is_err());
