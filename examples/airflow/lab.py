@@ -161,11 +161,12 @@ class Lab:
         say(f"starting Airflow at {self.url} (logs in {self.run}/logs)")
         for name, command in (
             ("api-server", ["api-server", "--port", self.port, "--host", "127.0.0.1", "--workers", 1]),
-            ("scheduler", ["scheduler"]),
             ("dag-processor", ["dag-processor"]),
         ):
             self.children.start(name, [airflow, *command], env=environment, cwd=self.run)
         self.until("Airflow's API answers", self._log_in)
+        # A task that starts before the API answers fails without a log.
+        self.children.start("scheduler", [airflow, "scheduler"], env=environment, cwd=self.run)
         self.until("the scheduler beats", self._scheduler_is_healthy)
         self.until("the DAGs are known", self._dags_are_known)
 

@@ -238,9 +238,10 @@ class Lab(contextlib.ExitStack):
         self.start_api()
         if not self.is_airflow_2:
             self.start_component("dag-processor")
+        self.wait_until(self._log_in, "the admin's login")
+        # In Airflow 3, a task that starts before the API answers fails without a log.
         if scheduler:
             self.start_scheduler()
-        self.wait_until(self._log_in, "the admin's login")
         self.wait_until(self._has_all_dags, "the DAGs")
         if scheduler:
             self.wait_until(lambda: self.scheduler_status() == "healthy", "the scheduler's heartbeat")
