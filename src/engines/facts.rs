@@ -40,7 +40,7 @@ pub struct PoolLoad {
 pub struct Backlog {
     /// The number of waiting tasks of pipelines that are not paused. A large one is a lower bound.
     pub waiting: u64,
-    /// Whether one of the pool's tasks has ended since [`Self::moving_since`].
+    /// Whether one of the pool's tasks has ended recently, and after the oldest waiting task began to wait.
     pub is_moving: bool,
 }
 

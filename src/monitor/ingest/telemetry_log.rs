@@ -1,6 +1,6 @@
 //! The telemetry log: the monitor's inputs of the last few minutes on disk, from which a new monitor continues.
 //!
-//! [`record`] is the format, [`writer`] owns the files, and [`replay`] feeds them to a monitor. Nothing is synced, because
+//! `record` is the format, `writer` owns the files, and `replay` feeds them to a monitor. Nothing is synced, because
 //! the records are numbered, and a replay uses only those after the last gap.
 //!
 //! Invariant: no failure of the log delays a request or stops the replica. A new monitor then starts empty.

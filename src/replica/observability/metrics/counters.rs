@@ -53,7 +53,7 @@ fn zeroed_counters<const KINDS: usize>(kinds: [&'static str; KINDS]) -> Family<K
     family
 }
 
-/// The replica's counters; tasks share one behind an [`Arc`].
+/// The replica's counters; tasks share one behind an `Arc`.
 #[derive(Debug)]
 pub struct Metrics {
     windows_closed: Family<KindLabel, Counter>,
