@@ -170,15 +170,15 @@ vetoes-long: (_pipeline-programs "debug") _release-0-3-0
 
 # Requires Prometheus, which `scripts/setup test` installs. Set QUORATE_PROGRAM to test an existing binary.
 # Check that restarts lose no event, and that a policy on a PromQL query survives an outage (takes two minutes)
-[group("ci")]
+[group("nightly")]
 metrics: (_pipeline-programs "debug")
-    {{pipeline_python}} -m run_tests discover --start-directory tests/ci/metrics
+    {{pipeline_python}} -m run_tests discover --start-directory tests/nightly/metrics
 
 # Requires the git history.
 # Check that no replica loses its standing while monitors of release 0.3.0 and this one are mixed (takes ten minutes)
 [group("nightly")]
 metrics-mixed: (_pipeline-programs "debug") _release-0-3-0
-    {{pipeline_python}} tests/ci/metrics/mixed_releases.py target/release-0.3.0/target/debug/quorate
+    {{pipeline_python}} tests/nightly/metrics/mixed_releases.py target/release-0.3.0/target/debug/quorate
 
 _release-0-3-0:
     mkdir -p target/release-0.3.0
