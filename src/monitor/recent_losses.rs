@@ -40,8 +40,9 @@ struct SourceLosses {
 }
 
 /// A time in which the replica was not listening, although it knows the senders from before.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 struct Downtime {
+    /// The time from which an export makes its sender exact again. It can lie ahead after a change of the window.
     until: UnixMillis,
     /// The senders of each series that have not exported it since.
     awaited: BTreeMap<SeriesKey, BTreeSet<SenderId>>,
@@ -137,10 +138,11 @@ impl RecentLosses {
         *lost_at = until.max(*lost_at);
     }
 
-    /// Records that the replica was not listening until `until`.
+    /// Records that the replica lacks samples until `until`. A restart does not shorten an earlier downtime.
     pub(crate) fn record_downtime(&mut self, until: UnixMillis) {
-        let awaited = self.downtime.take().map_or_default(|earlier| earlier.awaited);
-        self.downtime = Some(Downtime { until, awaited, affects_all: true });
+        let downtime = self.downtime.get_or_insert_default();
+        downtime.until = downtime.until.max(until);
+        downtime.affects_all = true;
     }
 
     pub(crate) const fn has_downtime(&self) -> bool {

@@ -77,6 +77,7 @@ impl Monitor {
             // Recent windows stay open for that backlog.
             self.close_unreported(&mut unreported, WindowIndex::from_time(now.minus(MAX_BACKLOG), window));
             self.oldest_open = self.oldest_open.max(first_reported);
+            self.recent_losses.record_downtime(now);
         } else {
             // Windows of the old length cannot continue, so close all of them.
             let after_all_windows = WindowIndex::new(u64::MAX);
@@ -85,12 +86,13 @@ impl Monitor {
             self.selecting = self.selecting.to_empty();
             self.oldest_open = first_reported;
             unreported.oldest_open = WindowIndex::from_time(now, window);
+            // The current window lacks the samples that were closed above, so only a later export makes a sender exact.
+            self.recent_losses.record_downtime(unreported.oldest_open.end_time(window));
         }
 
         self.unreported = Some(unreported);
         // The monitor counts as listening only from `ready_at`, so the first report declares a loss.
         self.coverage = CoverageTracker::new(self.parameters.rules, window, ready_at);
-        self.recent_losses.record_downtime(now);
         self.tally = IngestTally::new();
     }
 

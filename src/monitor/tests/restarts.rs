@@ -80,6 +80,28 @@ fn a_second_restart_and_a_new_window_length_lose_no_event() {
 }
 
 #[test]
+fn an_export_in_the_window_that_a_change_of_length_has_cut_makes_no_series_exact() {
+    let mut monitor = monitor(100);
+    let longer = Millis::from_secs(20);
+    send(&mut monitor, process(1), "done", (1, 5), count(Temporality::Cumulative, 10));
+    close(&mut monitor, 0);
+    send(&mut monitor, process(1), "done", (1, 21), count(Temporality::Cumulative, 13));
+    monitor.resume(longer, time(22));
+    send(&mut monitor, process(1), "done", (1, 25), count(Temporality::Cumulative, 13));
+    let is_incomplete = |at: &u64| {
+        if *at == 70 {
+            send(&mut monitor, process(1), "done", (1, 70), count(Temporality::Cumulative, 13));
+        }
+        let closed = monitor.close(WindowIndex::from_time(time(*at), longer)).expect("the window is open");
+        closed
+            .summary
+            .incomplete_series()
+            .is_some_and(|list| list.everything || list.series.contains(&key("done")))
+    };
+    assert_eq!(Vec::from_iter([30, 50, 70, 90].into_iter().filter(is_incomplete)), [30, 50, 70]);
+}
+
+#[test]
 fn a_series_is_exact_once_each_known_sender_has_exported_again() {
     // The windows in which `depth` is listed as incomplete.
     for (what, back_at, restart_at, expected) in [
