@@ -349,6 +349,14 @@ impl Counter {
         self.paces[0]
     }
 
+    /// Returns the newest window's increase. If that covers an outage, returns only the share of one `usual_gap`.
+    pub(super) fn increase_per_export(&self, usual_gap: Option<Millis>) -> Quantity {
+        let Pace { increase, elapsed } = self.newest_pace();
+        let share =
+            |gap: Millis| increase.divided_by(elapsed.as_millis().checked_div(gap.as_millis())?.max(1));
+        usual_gap.filter(|_| self.is_catching_up).and_then(share).unwrap_or(self.newest.value)
+    }
+
     /// Returns an increase and its period, from which the stream's rate follows. A period of less than half
     /// the previous one, such as that of a final export, would give an erratic rate, so the two are joined.
     pub(super) fn pace(&self) -> Pace {

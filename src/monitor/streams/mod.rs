@@ -334,7 +334,9 @@ impl SenderStreams {
             if let Some(entry) = index.entry(key.series)
                 && let Some((_, first)) = totals.samples.values_by_time().next()
             {
-                let old = old_totals.entry(key.series).or_insert_with(|| self.old_totals(key.series));
+                let old = old_totals
+                    .entry(key.series)
+                    .or_insert_with(|| self.old_totals(key.series, closing.lookback));
                 if self.continues_old_total(key.sender, first.value, old) {
                     self.record_if_possibly_new(entry, first.value);
                 } else {
@@ -375,12 +377,12 @@ impl SenderStreams {
 
     /// Returns, for each stream of the series whose total took many exports to build up, its sender and the
     /// range of values that would continue that total.
-    fn old_totals(&self, series: SeriesId) -> Vec<(SenderId, RangeInclusive<Quantity>)> {
+    fn old_totals(&self, series: SeriesId, lookback: Millis) -> Vec<(SenderId, RangeInclusive<Quantity>)> {
         let continued = |(key, stream): (&StreamKey, &Stream)| {
             let StreamValue::Counter(counter) = &stream.value else { return None };
             let total = counter.total()?;
             // A continued total has risen by at most four recent increases, plus 5%.
-            let recent_rise = counter.newest.value.times(4);
+            let recent_rise = counter.increase_per_export(stream.gaps.usual(lookback)).times(4);
             let five_percent = total.divided_by(20)?;
             let has_exported_twice = stream.first < stream.newest;
             let is_old = has_exported_twice && total >= MIN_STORED_TOTAL && total > recent_rise;

@@ -102,6 +102,30 @@ fn an_export_in_the_window_that_a_change_of_length_has_cut_makes_no_series_exact
 }
 
 #[test]
+fn an_increase_over_a_downtime_counts_as_one_export_when_a_total_may_be_continued() {
+    // The old process's totals by time, and the first total of a new process with its certain part.
+    let young: &[_] = &[(5, 18), (45, 34)];
+    let stored: &[_] = &[(5, 970), (15, 980), (25, 990), (35, 1_000), (635, 1_600)];
+    for (totals, first_total, certain) in [(young, 35, 35), (stored, 1_610, 0)] {
+        let mut monitor = monitor(100);
+        let (last_at, _) = totals[totals.len() - 1];
+        for (at, total) in totals {
+            if *at == last_at {
+                monitor.resume(WINDOW, time(last_at - 5));
+            }
+            send(&mut monitor, process(1), "done", (1, *at), count(Temporality::Cumulative, *total));
+            close(&mut monitor, at / 10);
+        }
+        let period = (last_at + 6, last_at + 10);
+        send(&mut monitor, process(2), "done", period, count(Temporality::Cumulative, first_total));
+        let closed = close(&mut monitor, last_at / 10 + 1);
+        let dated = increases(&closed).into_iter().filter(|(age, _)| age.is_some());
+        let sum = dated.fold(Quantity::ZERO, |sum, (_, increase)| sum.plus(increase));
+        assert_eq!(sum, Quantity::from_u64(certain), "{totals:?}");
+    }
+}
+
+#[test]
 fn a_series_is_exact_once_each_known_sender_has_exported_again() {
     // The windows in which `depth` is listed as incomplete.
     for (what, back_at, restart_at, expected) in [
