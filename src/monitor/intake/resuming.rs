@@ -96,6 +96,13 @@ impl Monitor {
         self.tally = IngestTally::new();
     }
 
+    /// Returns whether the first report after a downtime is still to come.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn has_unreported_windows(&self) -> bool {
+        self.unreported.is_some()
+    }
+
     /// Returns whether some sender from before a downtime has not exported since.
     #[doc(hidden)]
     #[must_use]

@@ -195,7 +195,7 @@ impl Replayed {
             self.monitor.record_loss(source, LossCause::Overloaded, last_moment, last_moment);
         }
         // The first window after a downtime is always lossy, and the monitor has recorded that itself.
-        if is_any_lossy && !self.monitor.awaits_senders() {
+        if is_any_lossy && !self.monitor.has_unreported_windows() {
             self.monitor.record_overload(last_moment, last_moment);
         }
         // Closing fails if the window ended before the oldest record, which is harmless.

@@ -14,7 +14,7 @@ use quorate_documents::{
     rules::Rules,
 };
 use quorate_monitor::{Monitor, MonitorParameters};
-use quorate_types::{Millis, Quantity, UnixMillis};
+use quorate_types::{Millis, Quantity, UnixMillis, WindowIndex};
 
 const WINDOW: Millis = Millis::from_secs(10);
 
@@ -161,6 +161,26 @@ async fn a_process_that_never_reports_leaves_its_events_to_the_next() {
     start(&log, 31, Some(20)).await;
     run(&log, 3..=3).await;
     assert_eq!(restart(directory.path(), 42, 20).await, Some(Quantity::from_u64(2)));
+}
+
+#[tokio::test]
+async fn a_loss_is_replayed_although_a_sender_from_before_a_downtime_is_still_awaited() {
+    for is_any_lossy in [false, true] {
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        let log = TelemetryLog::open(directory.path());
+        start(&log, 0, None).await;
+        run(&log, 0..=12).await;
+        start(&log, 126, Some(120)).await;
+        for (until, is_any_lossy) in [(140, true), (150, is_any_lossy)] {
+            let closed = Event::Closed { until: time(until), lossy_sources: Vec::new(), is_any_lossy };
+            log.append(closed, Bytes::new(), time(until), WINDOW, Millis::ZERO);
+        }
+        let mut monitor = start(&log, 151, Some(150)).await.expect("the log is unbroken");
+        let mut close = |at| monitor.close(WindowIndex::from_time(time(at), WINDOW)).expect("it is open");
+        close(155);
+        let lacks_everything = close(165).summary.incomplete_series().is_some_and(|list| list.everything);
+        assert_eq!(lacks_everything, is_any_lossy);
+    }
 }
 
 #[tokio::test]
