@@ -86,21 +86,26 @@ pub(super) fn find_missing_targets(
     if !genesis.rules.has_patterns() || genesis.templates().is_empty() {
         return missing;
     }
-    let recent = unselected.iter().filter(|series| now.since(series.last) <= SERIES_LIFETIME);
-    let keys = Vec::from_iter(recent.map(UnselectedSeries::key));
+    let mut wanted = Vec::new();
     for template in genesis.templates().iter().map(|template| &template.policy) {
         let Some(names) = &template.for_each else { continue };
         // A retry template is limited to chosen pipelines on purpose, because others may be unsafe to rerun.
         if template.action.as_ref().is_some_and(|action| action.change == ActionKind::Retry) {
             continue;
         }
-        let covers = names.target_matcher();
-        for selector in template.selectors().into_iter().filter(|selector| selector.has_placeholder()) {
-            let ids = keys.iter().filter_map(|key| implied_target(selector, key, &names.target));
-            for id in ids {
-                if covers(&id) && genesis.target(&id).is_none() && !is_accounted_for(&id, state) {
-                    missing.entry(names.target.clone()).or_default().insert(id);
-                }
+        let selectors = template.selectors().into_iter().filter(|selector| selector.has_placeholder());
+        wanted.extend(selectors.map(|selector| (selector, &names.target, names.target_matcher())));
+    }
+    // A replica can have hundreds of thousands of these series, so only one is decoded at a time.
+    let recent = unselected.iter().filter(|series| now.since(series.last) <= SERIES_LIFETIME);
+    for key in recent.map(UnselectedSeries::key) {
+        for (selector, glob, covers) in &wanted {
+            if let Some(id) = implied_target(selector, &key, glob)
+                && covers(&id)
+                && genesis.target(&id).is_none()
+                && !is_accounted_for(&id, state)
+            {
+                missing.entry((*glob).clone()).or_default().insert(id);
             }
         }
     }
