@@ -27,7 +27,7 @@ mod watch;
 mod words;
 
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::Arc};
 use strum::IntoStaticStr;
 
 pub(crate) use self::inputs::{JobCounts, SourceState};
@@ -120,9 +120,11 @@ pub enum Severity {
 }
 
 /// A fact that will be listed as a problem.
+///
+/// Clones share their texts. In an outage, each of thousands of policies has a fault, which is listed every second.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Fault {
-    problem: Problem,
+    problem: Arc<Problem>,
     may_page: bool,
     /// Whether it has lasted for long enough to page. It is `None` for a client, which has no history.
     #[serde(skip)]
@@ -132,11 +134,11 @@ pub struct Fault {
     /// How much longer than usual for its kind it must last to page.
     extra_delay: Millis,
     /// The problems that cause this one if they exist, the likeliest first.
-    causes: Vec<ProblemKey>,
+    causes: Arc<[ProblemKey]>,
     /// The problems that are consequences of this one if they exist.
-    consequences: Vec<ProblemKey>,
+    consequences: Arc<[ProblemKey]>,
     /// What a page says, unless the kind's usual words fit.
-    words: Message,
+    words: Arc<Message>,
     /// Whether it is a pause. Its end shows only that someone has resumed the target.
     is_pause: bool,
 }
@@ -189,40 +191,40 @@ impl Fault {
     #[must_use]
     pub fn new(kind: ProblemKind, subject: Subject, cause: impl Into<String>) -> Self {
         Self {
-            problem: Problem::new(kind, subject, cause),
+            problem: Arc::new(Problem::new(kind, subject, cause)),
             may_page: true,
             is_paging: None,
             shown_after: Millis::ZERO,
             extra_delay: Millis::ZERO,
-            causes: Vec::new(),
-            consequences: Vec::new(),
-            words: Message::default(),
+            causes: Arc::default(),
+            consequences: Arc::default(),
+            words: Arc::default(),
             is_pause: false,
         }
     }
 
     #[must_use]
-    pub const fn since(mut self, since: Option<UnixMillis>) -> Self {
-        self.problem.since_ms = since;
+    pub fn since(mut self, since: Option<UnixMillis>) -> Self {
+        self.set_since(since);
         self
     }
 
     #[must_use]
     pub fn details(mut self, details: impl IntoIterator<Item = String>) -> Self {
-        self.problem.details.extend(details);
+        self.problem_mut().details.extend(details);
         self
     }
 
     #[must_use]
     pub fn next(mut self, next: impl Into<String>) -> Self {
-        self.problem.next = next.into();
+        self.problem_mut().next = next.into();
         self
     }
 
     /// Names the subject differently in the summary, for example with its owner.
     #[must_use]
     pub fn named(mut self, name: &str) -> Self {
-        self.problem.summary = self.problem.kind.summary(name);
+        self.problem_mut().summary = self.problem.kind.summary(name);
         self
     }
 
@@ -244,7 +246,7 @@ impl Fault {
     /// Makes the fault a consequence of the first of these problems that exists.
     #[must_use]
     pub fn caused_by(mut self, causes: impl IntoIterator<Item = ProblemKey>) -> Self {
-        self.causes.extend(causes);
+        self.causes = self.causes.iter().cloned().chain(causes).collect();
         self
     }
 
@@ -257,18 +259,29 @@ impl Fault {
 
     /// Makes these problems consequences of the fault, if they exist.
     pub(crate) fn causing(mut self, consequences: Vec<ProblemKey>) -> Self {
-        self.consequences = consequences;
+        self.consequences = consequences.into();
         self
     }
 
     pub(crate) fn worded(mut self, words: Message) -> Self {
-        self.words = words;
+        self.words = Arc::new(words);
         self
     }
 
     pub(crate) const fn about_a_pause(mut self, is_pause: bool) -> Self {
         self.is_pause = is_pause;
         self
+    }
+
+    fn problem_mut(&mut self) -> &mut Problem {
+        Arc::make_mut(&mut self.problem)
+    }
+
+    /// Sets the start time, and copies a shared problem only if that changes it.
+    fn set_since(&mut self, since: Option<UnixMillis>) {
+        if self.problem.since_ms != since {
+            self.problem_mut().since_ms = since;
+        }
     }
 
     fn pages(&self) -> bool {
@@ -280,8 +293,8 @@ impl Fault {
         if other.may_page && !self.may_page {
             std::mem::swap(self, &mut other);
         }
-        let Problem { cause, details, .. } = other.problem;
-        self.problem.details.extend(std::iter::once(cause).chain(details));
+        let Problem { cause, details, .. } = Arc::unwrap_or_clone(other.problem);
+        self.problem_mut().details.extend(std::iter::once(cause).chain(details));
     }
 }
 
@@ -307,7 +320,7 @@ pub fn list_problems(faults: Vec<Fault>) -> Vec<Problem> {
         let cluster_causes = key.kind.cluster_causes().iter().map(|kind| kind.about(Subject::Cluster));
         let own_causes = fault.causes.iter().chain(cause_by_consequence.get(key)).cloned();
         let mut causes = cluster_causes.chain(own_causes);
-        let mut problem = fault.problem.clone();
+        let mut problem = Problem::clone(&fault.problem);
         problem.caused_by = causes.find(|cause| by_key.contains_key(cause));
         if fault.pages() {
             problem.severity = Severity::Page;

@@ -45,14 +45,15 @@ impl ChainWalk<'_> {
     /// Describes the loss of an input.
     pub(super) fn word_blindness(&self, obstacle: Option<&Obstacle>) -> Message {
         let thing = self.thing();
-        let is_missing = self.lost_input().is_some_and(|lost| {
+        let lost = self.lost_input();
+        let is_missing = lost.as_ref().is_some_and(|lost| {
             matches!(
                 lost.loss,
                 Loss::Stopped(_) | Loss::SourceSilent(_) | Loss::StoppedBeforeStart(_) | Loss::NeverRead
             )
         });
         let state = if is_missing { "does not arrive" } else { "is incomplete" };
-        let metric = metric_name(self.lost_input().map_or(&self.policy.indicator, |lost| lost.indicator));
+        let metric = metric_name(lost.map_or(&self.policy.indicator, |lost| lost.indicator));
         Message {
             title: format!("{thing} is not being checked: the data for \"{metric}\" {state}"),
             thing: self.distinct(thing),

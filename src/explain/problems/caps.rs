@@ -30,7 +30,7 @@ pub(super) fn join_capped_pages(tracker: &mut Tracker, cycle: &Cycle) -> Vec<Fau
         if caps.contains_key(template) || has_joined {
             let left_over = "it is below its cap again, but some of the targets still need a person";
             text_by_template.insert(template.to_owned(), left_over.to_owned());
-            fault.causes = vec![ProblemKind::PauseCap.about(Subject::Policy(template.to_owned()))];
+            fault.causes = [ProblemKind::PauseCap.about(Subject::Policy(template.to_owned()))].into();
         }
     }
     // A cap that is still reached overwrites the text above.

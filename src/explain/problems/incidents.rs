@@ -195,7 +195,7 @@ fn assign_pages(
     let new_faults =
         tracker.entries.iter_mut().filter(|(_, entry)| entry.health.is_paging() && entry.page.is_none());
     for (key, entry) in new_faults {
-        let problem = &entry.fault.problem;
+        let problem = &*entry.fault.problem;
         let page = by_incident.entry(incident_key(problem)).or_insert_with(|| {
             let root = if listed.contains_key(key) { root_cause(key, listed) } else { None };
             let cause = match root.map(|root| listed[root]) {
@@ -246,7 +246,7 @@ fn page_message(key: &str, cause: &Problem, mut faults: Vec<&Tracked>, genesis: 
         agent_failure(cause).is_some_and(|shared| shared.subject == cause.subject);
     if is_agent_failure_of_engine {
         let waiting = faults.iter().filter(|entry| !entry.health.is_recovering()).take(MAX_RELATED);
-        return describe_agent_failure(cause, waiting.map(|entry| &entry.fault.problem), genesis);
+        return describe_agent_failure(cause, waiting.map(|entry| &*entry.fault.problem), genesis);
     }
     let message_of = |entry: &Tracked| message(&entry.fault.problem, Some(&entry.fault.words), genesis);
     let cause_position = faults.iter().position(|entry| incident_key(&entry.fault.problem) == key);

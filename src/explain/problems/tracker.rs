@@ -135,7 +135,7 @@ impl Tracker {
     /// confirms an entry that was restored from a backup.
     fn store(&mut self, key: &ProblemKey, health: Health, mut fault: Fault, is_fresh: bool) {
         let Some(entry) = self.entries.get_mut(key) else {
-            fault.problem.since_ms = fault.problem.since_ms.or(health.since());
+            fault.set_since(fault.problem.since_ms.or(health.since()));
             self.entries.insert(key.clone(), Tracked { health, fault, page: None, is_restored: false });
             return;
         };
@@ -146,7 +146,7 @@ impl Tracker {
         self.has_changed |= entry.fault.words.title != fault.words.title;
         entry.health = health;
         // The fault keeps its first start time.
-        fault.problem.since_ms = entry.fault.problem.since_ms.or(fault.problem.since_ms);
+        fault.set_since(entry.fault.problem.since_ms.or(fault.problem.since_ms));
         // A symptom keeps its causes, so that it stays in the shared page that it has joined.
         if key.kind == ProblemKind::Symptom {
             fault.causes = std::mem::take(&mut entry.fault.causes);

@@ -82,8 +82,15 @@ impl PagingMemory {
             .entries
             .values()
             .filter(|entry| entry.health.is_paging())
-            .map(|entry| &entry.fault.problem)
+            .map(|entry| &*entry.fault.problem)
     }
+}
+
+/// When a fault first appeared, and whether the newest assessment has it.
+#[derive(Debug)]
+struct Sighting {
+    first: Moment,
+    is_present: bool,
 }
 
 /// The state from which one replica lists its problems.
@@ -94,7 +101,7 @@ pub struct ProblemWatch {
     started: Moment,
     memory: PagingMemory,
     /// When this process first saw each fault that it sees now.
-    first_seen: BTreeMap<ProblemKey, Moment>,
+    first_seen: BTreeMap<ProblemKey, Sighting>,
     progress: Progress,
     inputs: InputActivity,
     missing_targets: MissingTargets,
@@ -221,7 +228,10 @@ impl ProblemWatch {
         };
         self.bursts.update(recorder, cycle, local.catalog, review);
         let local = LocalFacts { inputs: Some(&self.inputs), ..local };
+        // Only these kinds can outlast a review. Drop the others now, so that new notes reuse their memory.
+        let lasting_kinds = [ProblemKind::Held, ProblemKind::Unanswered];
         let mut earlier_notes = std::mem::take(&mut self.notes);
+        earlier_notes.retain(|key, _| lasting_kinds.contains(&key.kind));
         let mut with_gaps = BTreeSet::new();
         for (index, name) in genesis.policies.iter().map(|policy| &policy.name).enumerate() {
             let mut policy = PolicyReview::new(cycle, evaluation, index, local);
@@ -236,8 +246,7 @@ impl ProblemWatch {
                 self.memory.follow_policy(name, &policy, self.bursts.due(name, review.now), review);
             // Without a new decision, the notes of the previous review still apply.
             if policy.verdict() == Some(Verdict::Unchanged) {
-                let keys =
-                    [ProblemKind::Held, ProblemKind::Unanswered].map(|kind| kind.about(policy.subject()));
+                let keys = lasting_kinds.map(|kind| kind.about(policy.subject()));
                 notes.extend(keys.iter().filter_map(|key| earlier_notes.remove(key)));
             }
             self.notes.extend(notes.into_iter().map(|fault| (fault.problem.key(), fault)));
@@ -296,7 +305,7 @@ impl ProblemWatch {
             if is_paging {
                 return true;
             }
-            let seen_for = time_between(self.first_seen[&key].elapsed, now.elapsed);
+            let seen_for = time_between(self.first_seen[&key].first.elapsed, now.elapsed);
             seen_for >= fault.shown_after.min(self.page_after)
         });
         list_problems(faults)
@@ -311,12 +320,14 @@ impl ProblemWatch {
     /// Records when this process first saw each fault, and uses that as the start time of those without one. Forgets
     /// all other faults.
     fn record_first_seen(&mut self, faults: &mut [Fault], now: Moment) {
-        let earlier = std::mem::take(&mut self.first_seen);
+        self.first_seen.values_mut().for_each(|seen| seen.is_present = false);
         for fault in faults {
-            let first = earlier.get(&fault.problem.key()).copied().unwrap_or(now);
-            fault.problem.since_ms.get_or_insert(first.wall);
-            self.first_seen.insert(fault.problem.key(), first);
+            let new = Sighting { first: now, is_present: true };
+            let seen = self.first_seen.entry(fault.problem.key()).or_insert(new);
+            seen.is_present = true;
+            fault.set_since(fault.problem.since_ms.or(Some(seen.first.wall)));
         }
+        self.first_seen.retain(|_, seen| seen.is_present);
     }
 
     /// Returns the open pages and warnings to deliver, and why the pages that have just ended did so.
@@ -348,12 +359,12 @@ impl ProblemWatch {
         // A brief warning, such as one that a start causes, is not worth a message.
         // It must last for half of the time after which a fault pages.
         let has_lasted = |problem: &Problem| {
-            let first = self.first_seen.get(&problem.key());
-            first.is_some_and(|first| time_between(first.elapsed, now.elapsed).times(2) >= self.page_after)
+            let seen = self.first_seen.get(&problem.key());
+            seen.is_some_and(|seen| time_between(seen.first.elapsed, now.elapsed).times(2) >= self.page_after)
         };
         let words = |key: &ProblemKey| {
             let tracked = self.memory.faults.entries.get(key).map(|entry| &entry.fault);
-            tracked.or(self.notes.get(key)).map(|fault| &fault.words)
+            tracked.or(self.notes.get(key)).map(|fault| &*fault.words)
         };
         open.extend(incidents::warnings(problems, &open, has_lasted, words, genesis));
         Incidents { open, endings: std::mem::take(&mut self.memory.faults.endings) }
@@ -362,24 +373,22 @@ impl ProblemWatch {
     /// Advances the paging state of each of `faults` that may page, except those of policies, and of each
     /// tracked fault that is no longer among them. `state` is `None` while the replica has none.
     fn track_components(&mut self, faults: &[Fault], state: Option<&ReplicatedState>, now: Moment) {
-        let mut absent = BTreeSet::from_iter(self.memory.faults.entries.keys().cloned());
+        let mut present = BTreeSet::new();
         for fault in faults.iter().filter(|fault| fault.may_page) {
             let key = fault.problem.key();
-            absent.remove(&key);
             // `review_policies` starts the pages of policies.
             if !POLICY_KINDS.contains(&key.kind) {
                 self.track_present_fault(&key, fault, now);
             }
+            present.insert(key);
         }
-        for key in absent {
-            if let Some(observation) = self.judge_absent_fault(&key, state, now) {
-                self.memory.faults.observe(
-                    &key,
-                    observation,
-                    self.has_finished_starting(now),
-                    self.clock(now),
-                );
-            }
+        let absent = self.memory.faults.entries.iter().filter(|(key, _)| !present.contains(key));
+        let observations = Vec::from_iter(absent.filter_map(|(key, entry)| {
+            let observation = self.judge_absent_fault(key, entry.health, state, now)?;
+            Some((key.clone(), observation))
+        }));
+        for (key, observation) in observations {
+            self.memory.faults.observe(&key, observation, self.has_finished_starting(now), self.clock(now));
         }
     }
 
@@ -404,13 +413,14 @@ impl ProblemWatch {
     fn judge_absent_fault(
         &self,
         key: &ProblemKey,
+        health: Health,
         state: Option<&ReplicatedState>,
         now: Moment,
     ) -> Option<Observation> {
         if let Some(ending) = state.and_then(|state| incidents::why_gone(key, state)) {
             return Some(Observation::gone(ending));
         }
-        let is_paging = self.memory.faults.health(key).is_paging();
+        let is_paging = health.is_paging();
         if POLICY_KINDS.contains(&key.kind) {
             // Once there is a state, a policy's open page is always reported, unless its subject was removed.
             let was_removed = state.is_some() && is_paging;
