@@ -6,7 +6,7 @@ mod task;
 #[cfg(test)]
 mod tests;
 
-use serde_json::Value;
+use serde_json::value::RawValue;
 use std::{
     collections::BTreeMap,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
@@ -48,7 +48,7 @@ pub struct Assessment {
     /// Why the pages that have just ended did so, by their keys.
     pub endings: BTreeMap<String, Ending>,
     /// The sender's own state, if it has changed. It is stored before anything is sent.
-    pub state: Option<Value>,
+    pub state: Option<Box<RawValue>>,
     /// Whether the sender can see what it watches. The heartbeat stops while it cannot.
     pub is_working: bool,
     /// Whether another process that this heartbeat stands for cannot deliver its pages. That also stops it.
@@ -267,7 +267,8 @@ impl Pager {
             let mut shared = lock(&self.shared);
             shared.is_removed = true;
             shared.exit = None;
-            shared.assessment = Assessment { state: Some(Value::Null), ..Assessment::default() };
+            shared.assessment =
+                Assessment { state: Some(RawValue::NULL.to_owned()), ..Assessment::default() };
         }
         let have_ended = self.wait_for(REMOVAL_WAIT, |shared| shared.dispatcher.have_all_pages_ended()).await;
         self.stop().await;

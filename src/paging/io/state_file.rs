@@ -4,7 +4,7 @@
 //! be read or written never stops a page.
 
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
-use serde_json::Value;
+use serde_json::{Value, value::RawValue};
 use std::{
     fs, io,
     os::unix::fs::DirBuilderExt as _,
@@ -34,7 +34,8 @@ struct Contents {
     /// Who wrote the file, for a process that fails before it can find that out.
     #[serde(default, skip_serializing_if = "Value::is_null")]
     identity: Value,
-    sender: Value,
+    /// It stays text, because a tree of values takes several times the memory for a large fleet.
+    sender: Box<RawValue>,
     delivery: DeliveryState,
     /// The page for a process that has exited with an error. It lasts until another one works.
     #[serde(default)]
@@ -92,7 +93,7 @@ impl StateFile {
     /// Returns the sender's own state, unless there is none or it cannot be read.
     #[must_use]
     pub fn sender_state<T: DeserializeOwned>(&self) -> Option<T> {
-        Option::deserialize(&self.contents.sender)
+        serde_json::from_str(self.contents.sender.get())
             .inspect_err(|error| keep_unreadable(&self.path, error))
             .ok()?
     }
@@ -119,13 +120,13 @@ impl StateFile {
     /// state, or `None` to keep the stored one.
     pub(crate) async fn save(
         &mut self,
-        sender: Option<Value>,
+        sender: Option<Box<RawValue>>,
         delivery: DeliveryState,
         exit: Option<Incident>,
     ) -> bool {
         // A process that fails to start saves only its exit, and the sender's state is still the backup's.
         let is_restored = self.is_restored() && sender.is_none();
-        let sender = sender.unwrap_or_else(|| self.contents.sender.take());
+        let sender = sender.unwrap_or_else(|| std::mem::take(&mut self.contents.sender));
         let identity = self.contents.identity.take();
         self.contents = Contents { version: VERSION, is_restored, identity, sender, delivery, exit };
         // Start no write while an earlier one hangs: that could finish last, and restore old contents.
@@ -166,7 +167,8 @@ fn read_contents(path: &Path) -> io::Result<Contents> {
 
 /// Returns the sender's state and the delivery state in a file's contents. It is for the fuzz target.
 pub fn parse_state_file(bytes: &[u8]) -> io::Result<(Value, DeliveryState)> {
-    parse_contents(bytes).map(|contents| (contents.sender, contents.delivery))
+    let contents = parse_contents(bytes)?;
+    Ok((serde_json::from_str(contents.sender.get())?, contents.delivery))
 }
 
 fn parse_contents(bytes: &[u8]) -> io::Result<Contents> {
@@ -180,6 +182,7 @@ fn parse_contents(bytes: &[u8]) -> io::Result<Contents> {
 #[cfg(test)]
 mod tests {
     use super::{DeliveryState, StateFile, Value};
+    use serde_json::value::to_raw_value;
 
     #[tokio::test]
     async fn a_file_counts_as_restored_until_the_sender_replaces_its_state() {
@@ -189,10 +192,10 @@ mod tests {
             file.save(sender, DeliveryState::default(), None).await;
             file.is_restored()
         };
-        assert!(!save(Some(Value::from("in the backup"))).await);
+        assert!(!save(to_raw_value("in the backup").ok()).await);
         StateFile::mark_as_restored(directory.path()).unwrap();
         assert!(save(None).await);
-        assert!(!save(Some(Value::from("new"))).await);
+        assert!(!save(to_raw_value("new").ok()).await);
     }
 
     #[tokio::test]
@@ -201,7 +204,8 @@ mod tests {
             [(None, false), (Some(Value::from(7)), false), (Some(Value::from("text")), true)]
         {
             let directory = tempfile::tempdir().unwrap();
-            StateFile::read(directory.path()).save(sender.clone(), DeliveryState::default(), None).await;
+            let text = sender.as_ref().map(|sender| to_raw_value(sender).unwrap());
+            StateFile::read(directory.path()).save(text, DeliveryState::default(), None).await;
             let state = StateFile::read(directory.path()).sender_state::<u64>();
             assert_eq!(state, sender.and_then(|sender| sender.as_u64()));
             assert_eq!(directory.path().join("pages.unreadable").exists(), is_kept);

@@ -3,6 +3,7 @@
 //! Invariant: its state outlives epochs and restarts, so neither repeats a page nor restarts its delay.
 
 use serde::{Deserialize, Serialize};
+use serde_json::value::to_raw_value;
 use std::{
     collections::BTreeMap,
     fs,
@@ -254,8 +255,7 @@ fn assess(
         incident.message.link = links.find(&incident.subjects);
     }
     // The pager saves this state to disk, so it is passed on only if it has changed.
-    let changed_memory =
-        if watch.take_memory_change() { serde_json::to_value(watch.memory()).ok() } else { None };
+    let changed_memory = if watch.take_memory_change() { to_raw_value(watch.memory()).ok() } else { None };
     Assessment {
         incidents,
         endings,

@@ -7,6 +7,8 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
+use serde_json::value::{RawValue, to_raw_value};
+
 use super::{
     LOG_TARGET,
     queries::{MIN_WARNING_FAILURE, SERVER_NAME},
@@ -267,14 +269,9 @@ fn assess(engines: &[Arc<Snapshot>], uptime: Millis) -> Assessment {
     }
 }
 
-fn serialize_state(
-    sender_id: &str,
-    engines: &[Arc<Snapshot>],
-    history: &History,
-) -> Option<serde_json::Value> {
+fn serialize_state(sender_id: &str, engines: &[Arc<Snapshot>], history: &History) -> Option<Box<RawValue>> {
     let engines = engines.iter().map(|engine| (engine.name.to_string(), engine.memory.clone())).collect();
-    serde_json::to_value(WatchState { sender_id: sender_id.to_owned(), engines, history: history.clone() })
-        .ok()
+    to_raw_value(&WatchState { sender_id: sender_id.to_owned(), engines, history: history.clone() }).ok()
 }
 
 fn log_change(IncidentEvent { change, key, title, .. }: &IncidentEvent) {

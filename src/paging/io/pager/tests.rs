@@ -4,7 +4,7 @@ use axum::{
     Router,
     http::{StatusCode, Uri},
 };
-use serde_json::{Value, json};
+use serde_json::{Value, json, value::to_raw_value};
 use std::{fs, path::Path};
 use tokio::sync::mpsc;
 
@@ -63,7 +63,7 @@ fn sender() -> Sender {
 
 fn broken() -> Assessment {
     let incident = Incident { key: "etl".to_owned(), ..hung_sender(&sender(), steady_clock()) };
-    Assessment { incidents: vec![incident], state: Some(json!("remembered")), ..Assessment::default() }
+    Assessment { incidents: vec![incident], state: to_raw_value("remembered").ok(), ..Assessment::default() }
 }
 
 #[tokio::test]
