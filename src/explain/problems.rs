@@ -122,7 +122,7 @@ pub enum Severity {
 /// A fact that will be listed as a problem.
 ///
 /// Clones share their texts. In an outage, each of thousands of policies has a fault, which is listed every second.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Fault {
     problem: Arc<Problem>,
     may_page: bool,
@@ -174,6 +174,11 @@ impl Problem {
     #[must_use]
     pub fn key(&self) -> ProblemKey {
         self.kind.about(self.subject.clone())
+    }
+
+    /// Returns the key without a copy of the name. It sorts like the key.
+    const fn borrowed_key(&self) -> (ProblemKind, &Subject) {
+        (self.kind, &self.subject)
     }
 
     /// Returns the best service level that a replica with this problem can have.
@@ -301,27 +306,32 @@ impl Fault {
 /// Turns faults into problems, in the order of their kinds. It merges faults with the same key, links each
 /// problem to its first cause that exists, and marks those that page.
 #[must_use]
-pub fn list_problems(faults: Vec<Fault>) -> Vec<Problem> {
-    let mut by_key: BTreeMap<ProblemKey, Fault> = BTreeMap::new();
-    let mut cause_by_consequence: BTreeMap<ProblemKey, ProblemKey> = BTreeMap::new();
-    for fault in faults {
-        let key = fault.problem.key();
-        cause_by_consequence
-            .extend(fault.consequences.iter().map(|consequence| (consequence.clone(), key.clone())));
-        match by_key.get_mut(&key) {
-            Some(first) => first.absorb(fault),
-            None => {
-                by_key.insert(key, fault);
-            }
+pub fn list_problems(mut faults: Vec<Fault>) -> Vec<Problem> {
+    let consequences = faults.iter().flat_map(|fault| {
+        fault.consequences.iter().map(|consequence| (consequence.clone(), Arc::clone(&fault.problem)))
+    });
+    let cause_by_consequence = BTreeMap::from_iter(consequences);
+    // The sort is stable, so the first fault with a key absorbs the others.
+    faults.sort_by(|one, other| one.problem.borrowed_key().cmp(&other.problem.borrowed_key()));
+    faults.dedup_by(|next, first| {
+        let is_duplicate = next.problem.borrowed_key() == first.problem.borrowed_key();
+        if is_duplicate {
+            first.absorb(next.clone());
         }
-    }
-    let mut problems = Vec::with_capacity(by_key.len());
-    for (key, fault) in &by_key {
-        let cluster_causes = key.kind.cluster_causes().iter().map(|kind| kind.about(Subject::Cluster));
-        let own_causes = fault.causes.iter().chain(cause_by_consequence.get(key)).cloned();
-        let mut causes = cluster_causes.chain(own_causes);
+        is_duplicate
+    });
+    let exists = |key: &ProblemKey| {
+        faults.binary_search_by_key(&(key.kind, &key.subject), |fault| fault.problem.borrowed_key()).is_ok()
+    };
+    let mut problems = Vec::with_capacity(faults.len());
+    for fault in &faults {
         let mut problem = Problem::clone(&fault.problem);
-        problem.caused_by = causes.find(|cause| by_key.contains_key(cause));
+        let mut cluster_causes =
+            problem.kind.cluster_causes().iter().map(|kind| kind.about(Subject::Cluster));
+        problem.caused_by = cluster_causes
+            .find(exists)
+            .or_else(|| fault.causes.iter().find(|cause| exists(cause)).cloned())
+            .or_else(|| cause_by_consequence.get(&problem.key()).map(|cause| cause.key()));
         if fault.pages() {
             problem.severity = Severity::Page;
         }

@@ -99,6 +99,10 @@ pub(super) fn pages(
     page_after: Millis,
     has_watcher: bool,
 ) -> Vec<Incident> {
+    // Thousands of warnings need no index while nothing pages.
+    if !tracker.entries.values().any(|entry| entry.health.is_paging()) {
+        return Vec::new();
+    }
     let grouped = if has_watcher { group_agent_failures(problems) } else { Vec::new() };
     let mut listed = BTreeMap::from_iter(problems.iter().map(|problem| (problem.key(), problem)));
     // The grouped copies replace the originals.

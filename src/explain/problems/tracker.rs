@@ -3,7 +3,7 @@
 //! Invariant: it has an entry for exactly the keys that are not healthy.
 
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::Arc};
 
 use super::{Fault, ProblemKey, ProblemKind, incidents::Membership, watch::POLICY_KINDS};
 use quorate_paging::{Ending, Health, Input};
@@ -149,9 +149,12 @@ impl Tracker {
         fault.set_since(entry.fault.problem.since_ms.or(fault.problem.since_ms));
         // A symptom keeps its causes, so that it stays in the shared page that it has joined.
         if key.kind == ProblemKind::Symptom {
-            fault.causes = std::mem::take(&mut entry.fault.causes);
+            fault.causes = Arc::clone(&entry.fault.causes);
         }
-        entry.fault = fault;
+        // Replacing thousands of equal texts in every review would fragment the heap.
+        if entry.fault != fault {
+            entry.fault = fault;
+        }
     }
 
     /// Removes an entry that has become healthy, and records why its page has ended, if it had one. That

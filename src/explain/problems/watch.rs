@@ -232,6 +232,7 @@ impl ProblemWatch {
         let lasting_kinds = [ProblemKind::Held, ProblemKind::Unanswered];
         let mut earlier_notes = std::mem::take(&mut self.notes);
         earlier_notes.retain(|key, _| lasting_kinds.contains(&key.kind));
+        let mut notes = Vec::new();
         let mut with_gaps = BTreeSet::new();
         for (index, name) in genesis.policies.iter().map(|policy| &policy.name).enumerate() {
             let mut policy = PolicyReview::new(cycle, evaluation, index, local);
@@ -242,14 +243,12 @@ impl ProblemWatch {
             if pages.iter().any(|key| self.memory.faults.health(key).is_paging()) {
                 policy.distrust_health_if_scrapes_fail();
             }
-            let mut notes =
-                self.memory.follow_policy(name, &policy, self.bursts.due(name, review.now), review);
+            notes.extend(self.memory.follow_policy(name, &policy, self.bursts.due(name, review.now), review));
             // Without a new decision, the notes of the previous review still apply.
             if policy.verdict() == Some(Verdict::Unchanged) {
                 let keys = lasting_kinds.map(|kind| kind.about(policy.subject()));
                 notes.extend(keys.iter().filter_map(|key| earlier_notes.remove(key)));
             }
-            self.notes.extend(notes.into_iter().map(|fault| (fault.problem.key(), fault)));
             // The readings have shown the symptom for long enough, but gaps keep restarting the detector.
             let readings_show_symptom =
                 self.memory.readings.get(name).is_some_and(|readings| readings.is_paging());
@@ -262,8 +261,8 @@ impl ProblemWatch {
         self.memory.readings.retain(|name, _| genesis.policy(name).is_some());
         self.memory.ended_at.retain(|name, _| genesis.policy(name).is_some());
         // A template that has paused as many targets as it may gets one page for all of them.
-        let caps = join_capped_pages(&mut self.memory.faults, cycle);
-        self.notes.extend(caps.into_iter().map(|fault| (fault.problem.key(), fault)));
+        notes.extend(join_capped_pages(&mut self.memory.faults, cycle));
+        self.notes = notes.into_iter().map(|fault| (fault.problem.key(), fault)).collect();
     }
 
     /// Looks for series that a template would read if they had a target. `unselected` are those that no policy reads.
@@ -295,20 +294,17 @@ impl ProblemWatch {
         };
         faults.retain(|fault| !is_of_removed_policy(&fault.problem));
         excuse_leaving_members(&mut faults, state);
-        self.record_first_seen(&mut faults, now);
+        let first_seen = self.record_first_seen(&mut faults, now);
         self.track_components(&faults, Some(state), now);
         // A fault is listed once it pages, or has lasted for its `shown_after`.
-        faults.retain_mut(|fault| {
-            let key = fault.problem.key();
-            let is_paging = fault.may_page && self.memory.faults.health(&key).is_paging();
+        let listed = faults.into_iter().zip(first_seen).filter_map(|(mut fault, first)| {
+            let is_paging = fault.may_page && self.memory.faults.health(&fault.problem.key()).is_paging();
             fault.is_paging = Some(is_paging);
-            if is_paging {
-                return true;
-            }
-            let seen_for = time_between(self.first_seen[&key].first.elapsed, now.elapsed);
-            seen_for >= fault.shown_after.min(self.page_after)
+            let has_lasted =
+                time_between(first.elapsed, now.elapsed) >= fault.shown_after.min(self.page_after);
+            (is_paging || has_lasted).then_some(fault)
         });
-        list_problems(faults)
+        list_problems(listed.collect())
     }
 
     /// Returns the faults of policies that page. They are judged only in a review, and stay listed in between.
@@ -317,17 +313,20 @@ impl ProblemWatch {
         paging.map(|entry| &entry.fault).filter(|fault| POLICY_KINDS.contains(&fault.problem.kind))
     }
 
-    /// Records when this process first saw each fault, and uses that as the start time of those without one. Forgets
-    /// all other faults.
-    fn record_first_seen(&mut self, faults: &mut [Fault], now: Moment) {
+    /// Records and returns when this process first saw each fault, and uses that as the start time of those without
+    /// one. Forgets all other faults.
+    fn record_first_seen(&mut self, faults: &mut [Fault], now: Moment) -> Vec<Moment> {
         self.first_seen.values_mut().for_each(|seen| seen.is_present = false);
+        let mut moments = Vec::with_capacity(faults.len());
         for fault in faults {
             let new = Sighting { first: now, is_present: true };
             let seen = self.first_seen.entry(fault.problem.key()).or_insert(new);
             seen.is_present = true;
             fault.set_since(fault.problem.since_ms.or(Some(seen.first.wall)));
+            moments.push(seen.first);
         }
         self.first_seen.retain(|_, seen| seen.is_present);
+        moments
     }
 
     /// Returns the open pages and warnings to deliver, and why the pages that have just ended did so.
