@@ -349,12 +349,16 @@ impl Counter {
         self.paces[0]
     }
 
-    /// Returns the newest window's increase. If that covers an outage, returns only the share of one `usual_gap`.
-    pub(super) fn increase_per_export(&self, usual_gap: Option<Millis>) -> Quantity {
+    /// Returns the newest window's increase. If that covers an outage, returns only the share of one export interval.
+    pub(super) fn increase_per_export(&self, gaps: Gaps, lookback: Millis) -> Quantity {
+        if !self.is_catching_up {
+            return self.newest.value;
+        }
+        // Any but the shortest gap may be another outage.
+        let interval = gaps.iter().fold(lookback, Millis::min);
         let Pace { increase, elapsed } = self.newest_pace();
-        let share =
-            |gap: Millis| increase.divided_by(elapsed.as_millis().checked_div(gap.as_millis())?.max(1));
-        usual_gap.filter(|_| self.is_catching_up).and_then(share).unwrap_or(self.newest.value)
+        let exports = elapsed.as_millis().checked_div(interval.as_millis());
+        exports.and_then(|exports| increase.divided_by(exports)).unwrap_or(increase)
     }
 
     /// Returns an increase and its period, from which the stream's rate follows. A period of less than half

@@ -382,7 +382,7 @@ impl SenderStreams {
             let StreamValue::Counter(counter) = &stream.value else { return None };
             let total = counter.total()?;
             // A continued total has risen by at most four recent increases, plus 5%.
-            let recent_rise = counter.increase_per_export(stream.gaps.usual(lookback)).times(4);
+            let recent_rise = counter.increase_per_export(stream.gaps, lookback).times(4);
             let five_percent = total.divided_by(20)?;
             let has_exported_twice = stream.first < stream.newest;
             let is_old = has_exported_twice && total >= MIN_STORED_TOTAL && total > recent_rise;

@@ -87,7 +87,7 @@ impl Gaps {
         }
     }
 
-    fn iter(self) -> impl Iterator<Item = Millis> {
+    pub(super) fn iter(self) -> impl Iterator<Item = Millis> {
         self.0.into_iter().filter(|gap| *gap > 0).map(|gap| Millis::new(gap.into()))
     }
 

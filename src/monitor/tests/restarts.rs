@@ -80,13 +80,15 @@ fn a_second_restart_and_a_new_window_length_lose_no_event() {
 }
 
 #[test]
-fn an_export_in_the_window_that_a_change_of_length_has_cut_makes_no_series_exact() {
+fn after_a_change_of_the_window_only_an_export_in_a_later_one_makes_a_series_exact() {
     let mut monitor = monitor(100);
     let longer = Millis::from_secs(20);
     send(&mut monitor, process(1), "done", (1, 5), count(Temporality::Cumulative, 10));
     close(&mut monitor, 0);
     send(&mut monitor, process(1), "done", (1, 21), count(Temporality::Cumulative, 13));
     monitor.resume(longer, time(22));
+    // A restart in the same window does not shorten the wait.
+    monitor.resume(longer, time(23));
     send(&mut monitor, process(1), "done", (1, 25), count(Temporality::Cumulative, 13));
     let is_incomplete = |at: &u64| {
         if *at == 70 {
@@ -102,11 +104,18 @@ fn an_export_in_the_window_that_a_change_of_length_has_cut_makes_no_series_exact
 }
 
 #[test]
-fn an_increase_over_a_downtime_counts_as_one_export_when_a_total_may_be_continued() {
+fn an_outage_does_not_change_which_first_totals_continue_an_old_one() {
     // The old process's totals by time, and the first total of a new process with its certain part.
-    let young: &[_] = &[(5, 18), (45, 34)];
-    let stored: &[_] = &[(5, 970), (15, 980), (25, 990), (35, 1_000), (635, 1_600)];
-    for (totals, first_total, certain) in [(young, 35, 35), (stored, 1_610, 0)] {
+    let rows: [(&[_], _, _); 7] = [
+        (&[(5, 18), (45, 34)], 35, 35),
+        (&[(5, 18), (125, 34)], 35, 35),
+        (&[(5, 130), (15, 140), (95, 220)], 225, 0),
+        (&[(5, 130), (15, 140), (95, 220)], 260, 0),
+        (&[(5, 130), (15, 140), (95, 220)], 280, 280),
+        (&[(5, 980), (15, 990), (25, 1_000), (625, 1_600)], 1_610, 0),
+        (&[(5, 980), (15, 990), (25, 1_000), (625, 1_600), (1_225, 2_200)], 2_210, 0),
+    ];
+    for (totals, first_total, certain) in rows {
         let mut monitor = monitor(100);
         let (last_at, _) = totals[totals.len() - 1];
         for (at, total) in totals {
@@ -121,7 +130,7 @@ fn an_increase_over_a_downtime_counts_as_one_export_when_a_total_may_be_continue
         let closed = close(&mut monitor, last_at / 10 + 1);
         let dated = increases(&closed).into_iter().filter(|(age, _)| age.is_some());
         let sum = dated.fold(Quantity::ZERO, |sum, (_, increase)| sum.plus(increase));
-        assert_eq!(sum, Quantity::from_u64(certain), "{totals:?}");
+        assert_eq!(sum, Quantity::from_u64(certain), "{first_total} after {totals:?}");
     }
 }
 
