@@ -86,7 +86,7 @@ impl Monitor {
             self.selecting = self.selecting.to_empty();
             self.oldest_open = first_reported;
             unreported.oldest_open = WindowIndex::from_time(now, window);
-            // The current window lacks the samples that were closed above, so only a later export makes a sender exact.
+            // The current window lacks the samples of those windows, so only an export after it makes a sender exact.
             self.recent_losses.record_downtime(unreported.oldest_open.end_time(window));
         }
 
