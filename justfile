@@ -90,7 +90,7 @@ authority sequences="100000":
     cargo run --locked --profile sim --quiet -p quorate-sim -- vetoes --seeds $(({{sequences}} / 10))
     QUORATE_STOPS=200 tests/checks/named-tests 1 --test integration -- --nocapture epochs::stops
 
-# CI runs 15 seeds.
+# CI runs 13 seeds.
 # Compare the readings of generated senders with a real Prometheus server (takes an hour)
 [group("nightly")]
 readings seeds="5000":

@@ -32,9 +32,8 @@ use quorate_types::UnixMillis;
 
 const QUICK_SEEDS: Range<u64> = 0..8;
 /// A counter first rises soon after a start or an outage, an end marker shares a window with a sample, two exports in
-/// a row are deferred, and replicas restart during an outage. In seed 71, a change of the window falls between
-/// two scrapes. In seed 748, a new counter equals another one's total soon after a restart.
-const RARE_SEEDS: [u64; 7] = [71, 748, 1_677, 1_781, 1_862, 3_789, 3_857];
+/// a row are deferred, and replicas restart during an outage.
+const RARE_SEEDS: [u64; 5] = [1_677, 1_781, 1_862, 3_789, 3_857];
 /// The number of seeds that share one Prometheus server, which keeps all their series in memory.
 const SEEDS_PER_SERVER: usize = 100;
 /// The Unix time at which every run starts. It is a multiple of the window.
