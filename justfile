@@ -342,7 +342,7 @@ peers *arguments:
     benches/peers/run {{arguments}}
 
 # scripts/nightly.txt lists the steps.
-# Run this group, most of `engines` and some of `measure`, and continue after failures (takes a night on two cores)
+# Run this group, most of `engines` and some of `measure`, and continue after failures (takes over a day on two cores)
 [group("nightly")]
 nightly:
     #!/usr/bin/env bash
